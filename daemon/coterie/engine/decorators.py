@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, Unpack, overlo
 from coterie.engine.definition import Task, Workflow
 from coterie.engine.functions.values import as_json
 from coterie.engine.handle import Handle
-from coterie.engine.recording import RECORDING, id_of, with_results, with_templates
+from coterie.engine.recording import RECORDING, id_of
 from coterie.engine.task_function import TaskFunction, check_options
 from coterie.engine.workflow_function import WorkflowFunction
 from coterie_protocols.errors import UserError
@@ -93,8 +93,8 @@ def step(type: str, id: str = "", *, after: Any = (), config: Mapping[str, Any] 
     if builder is None:
         raise UserError("step() is for workflow functions", "call it in a function with @workflow")
     needs: dict[str, None] = {}
-    with_results(after, needs)
-    filled = as_json(with_templates(dict(config or {}), needs, builder.workflow.objects))
+    builder.with_results(after, needs)
+    filled = as_json(builder.with_templates(dict(config or {}), needs))
     id_ = builder.name(id or type.replace("_", "-"))
     builder.workflow.add_task(Task(id_, type=type, dependencies=tuple(needs), config=filled, **options))
     return Handle(builder, id_)

@@ -4,8 +4,12 @@ A program that looks at it would go on with something else than the result, and 
 looks at it raises, and says what to do instead.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, Protocol
+
+SHOWN: Final = re.compile(r"<result of ([\w-]+)>")
+"""The `repr` of a handle, and in it its step."""
 
 
 class Recorder(Protocol):

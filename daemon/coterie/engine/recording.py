@@ -2,15 +2,16 @@
 
 import re
 import unicodedata
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from operator import getitem
-from typing import Any, Final, cast
+from operator import call, getitem
+from typing import Any, Final
 
+from coterie.engine.arguments import CONTAINERS, Template, escaped, is_named_tuple, mapped
 from coterie.engine.definition import Result, Task, Workflow
-from coterie.engine.functions.objects import ObjectsHere
-from coterie.engine.functions.values import kept
-from coterie.engine.handle import Handle
+from coterie.engine.functions.values import Leaf, kept
+from coterie.engine.handle import SHOWN, Handle
+from coterie.engine.hidden_results import check_fillable, filled, handles_in
 from coterie.engine.model import Json
 
 ID_CHARS_MAX: Final = 90
@@ -25,18 +26,31 @@ def id_of(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9_-]+", "-", letters).lstrip("0123456789-").rstrip("-")[:ID_CHARS_MAX]
 
 
-class WorkflowBuilder:
-    """The workflow that is being recorded."""
+class _CallWithTexts(Task):
+    """A task whose arguments hold no templates, whatever their texts look like."""
 
-    def __init__(self, workflow: Workflow) -> None:
+    def _call(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf) -> dict[str, Json]:
+        return {name: escaped(value) for name, value in super()._call(name_of, leaf).items()}
+
+
+class WorkflowBuilder:
+    """The workflow that is being recorded. Texts among its arguments are templates only where it `has_templates`."""
+
+    def __init__(self, workflow: Workflow, *, has_templates: bool = False) -> None:
         self.workflow = workflow
+        self.task_class = Task if has_templates else _CallWithTexts
+        self._has_templates = has_templates
         self._used: dict[str, int] = {}
+        self._ids: set[str] = set()
         self._needs: dict[str, list[str]] = {}
+        self._objects: dict[int, object] = {}
 
     def name(self, base: str) -> str:
         """An id that no step has yet: fetch, fetch-2, fetch-3."""
         count = self._used[base] = self._used.get(base, 0) + 1
-        return base if count == 1 else f"{base}-{count}"
+        id_ = base if count == 1 else f"{base}-{count}"
+        self._ids.add(id_)
+        return id_
 
     def needs(self, step: str, others: Sequence[str]) -> None:
         """More needs of a step that is recorded already."""
@@ -44,67 +58,92 @@ class WorkflowBuilder:
 
     def part(self, step: str, key: object) -> Handle:
         """A step that takes a part of what another one returns."""
-        needs = {step: None}
-        wanted = with_results(key, needs)
-        id_ = self.name(id_of(f"{step}-{key}") if isinstance(key, str | int) else f"{step}-part")
-        self.workflow.add_task(Task(id_, getitem, dependencies=tuple(needs), args=[Result(step), wanted]))
+        base = id_of(f"{step}-{key}") if isinstance(key, str | int) else f"{step}-part"
+        return self.add_call(base, getitem, Handle(self, step), key)
+
+    def add_call(self, base: str, function: Callable[..., Any], *args: Any) -> Handle:
+        """A small step that the workflow function did not name itself."""
+        needs: dict[str, None] = {}
+        given = self.with_results(list(args), needs)
+        id_ = self.name(base)
+        self.workflow.add_task(self.task_class(id_, function, dependencies=tuple(needs), args=given))
         return Handle(self, id_)
 
-    def more_needs(self) -> Mapping[str, list[str]]:
-        """The further needs, by step."""
-        return self._needs
+    def with_results(self, value: Any, needs: dict[str, None]) -> Any:
+        """A copy of an argument with `Result` for each handle in it; the steps of these are added to `needs`."""
+
+        def refer(leaf: Any) -> Any:
+            if not isinstance(leaf, Handle):
+                return leaf
+            needs[leaf.step] = None
+            return Result(leaf.step)
+
+        return mapped(mapped(value, self._argument), refer)
+
+    def with_templates(self, value: Any, needs: dict[str, None], *, is_argument: bool = False) -> Json:
+        """Replaces handles in the settings of a step by templates; those that users wrote stay, but in an argument."""
+
+        def write(leaf: Any) -> Json:
+            if not isinstance(leaf, Handle):
+                return self.workflow.objects.hold(leaf)
+            needs[leaf.step] = None
+            template = "${{ steps['" + leaf.step + "'].result }}"
+            return Template(template) if only_texts else template
+
+        only_texts = is_argument and not self._has_templates
+        document = kept(mapped(value, self._argument), write)
+        return escaped(document) if only_texts else document
+
+    def finish(self, returned: Any) -> Any:
+        """Ends the recording; returns what `resolved` takes. Raises TypeError for handles that would stay handles."""
+        returned = mapped(returned, self._returned)
+        seen: set[int] = set()
+        for each in self._objects.values():
+            if hidden := handles_in(each, seen):
+                raise TypeError(
+                    f"a {type(each).__qualname__} holds what {hidden[0].step} returns, which is not known yet: make it "
+                    "in a task that gets the result"
+                )
+        self.workflow.add_needs(self._needs)
+        return returned
+
+    def _argument(self, leaf: Any) -> Any:
+        """Checks a part of an argument. Of a named tuple with results a step makes one; other subclasses get plain."""
+        if isinstance(leaf, str):
+            self._check_text(leaf)
+        elif isinstance(leaf, CONTAINERS) and handles_in(leaf):
+            if is_named_tuple(leaf):
+                return self.add_call(id_of(type(leaf).__name__) or "tuple", call, type(leaf), *leaf)
+            return mapped(next(kind for kind in CONTAINERS if isinstance(leaf, kind))(leaf), self._argument)
+        elif not isinstance(leaf, Handle | int | float | None):
+            self._objects[id(leaf)] = leaf
+        return leaf
+
+    def _returned(self, leaf: Any) -> Any:
+        if isinstance(leaf, str):
+            self._check_text(leaf)
+        elif is_named_tuple(leaf):
+            return leaf._make(mapped(list(leaf), self._returned))
+        elif not isinstance(leaf, Handle):
+            check_fillable(leaf)
+        return leaf
+
+    def _check_text(self, text: str) -> None:
+        """Refuses a text that was made of a list with a handle, or by `!r`. `repr` cannot refuse: debuggers call it."""
+        for step in SHOWN.findall(text):
+            if step in self._ids:
+                raise TypeError(f"what {step} returns is not known yet: write the text in a task that gets it")
 
 
 RECORDING: Final[ContextVar[WorkflowBuilder | None]] = ContextVar("coterie_recording", default=None)
 
 
-def with_results(value: Any, needs: dict[str, None]) -> Any:
-    """`value` with `Result` for each handle in it; the steps of these are added to `needs`."""
+def resolved(returned: Any, result_of: Callable[[Handle], Any]) -> Any:
+    """The value that a workflow function returned, with results for its handles."""
 
     def change(leaf: Any) -> Any:
-        if not isinstance(leaf, Handle):
-            hidden = [each for each in getattr(leaf, "__dict__", {}).values() if isinstance(each, Handle)]
-            if hidden:
-                raise TypeError(
-                    f"a {type(leaf).__qualname__} holds what {hidden[0].step} returns, which is not known yet: make it "
-                    "in a task that gets the result"
-                )
-            return leaf
-        needs[leaf.step] = None
-        return Result(leaf.step)
+        if is_named_tuple(leaf):
+            return leaf._make(mapped(list(leaf), change))
+        return result_of(leaf) if isinstance(leaf, Handle) else filled(leaf, result_of)
 
-    return mapped(value, change)
-
-
-def with_templates(value: Any, needs: dict[str, None], objects: ObjectsHere) -> Json:
-    """Replaces handles in the settings of steps by templates."""
-
-    def write(leaf: Any) -> Json:
-        if not isinstance(leaf, Handle):
-            return objects.hold(leaf)
-        needs[leaf.step] = None
-        return "${{ steps['" + leaf.step + "'].result }}"
-
-    return kept(value, write)
-
-
-def mapped(value: Any, change: Callable[[Any], Any]) -> Any:
-    """`value` with every leaf changed; itself where there is nothing to change."""
-    if isinstance(value, dict):
-        fields = cast("Mapping[Any, Any]", value)
-        keys = [change(key) if isinstance(key, Handle) else key for key in fields]
-        changed = [mapped(item, change) for item in fields.values()]
-        same = _same(changed, fields.values()) and _same(keys, fields)
-        return value if same else dict(zip(keys, changed, strict=True))
-    if isinstance(value, list | tuple | set | frozenset):
-        entries = cast("Collection[Any]", value)
-        changed = [mapped(item, change) for item in entries]
-        if _same(changed, entries):
-            return value
-        make = getattr(value, "_make", next(kind for kind in (list, tuple, set, frozenset) if isinstance(value, kind)))
-        return make(changed)
-    return change(value)
-
-
-def _same(changed: list[Any], before: Iterable[Any]) -> bool:
-    return all(new is old for new, old in zip(changed, before, strict=True))
+    return mapped(returned, change)

@@ -5,12 +5,12 @@ from dataclasses import fields
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
-from coterie.engine.definition import Item, Task, TaskOptions
+from coterie.engine.definition import Item, TaskOptions
 from coterie.engine.functions.binding import check_call
 from coterie.engine.functions.mapping import names_of, together
 from coterie.engine.handle import Handle
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.recording import RECORDING, WorkflowBuilder, with_results, with_templates
+from coterie.engine.recording import RECORDING, WorkflowBuilder
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -58,9 +58,9 @@ class TaskFunction(Generic[P, R]):
         step = builder.name(self.task_name)
         check_call(self.task_name, self.fn, (*self._owner, *args), kwargs)
         needs: dict[str, None] = {}
-        given = [*self._owner, *(with_results(value, needs) for value in args)]
-        named = {key: with_results(value, needs) for key, value in kwargs.items()}
-        task = Task(step, self.fn, dependencies=tuple(needs), args=given, kwargs=named, **self._options)
+        given = [*self._owner, *builder.with_results(list(args), needs)]
+        named = builder.with_results(kwargs, needs)
+        task = builder.task_class(step, self.fn, dependencies=tuple(needs), args=given, kwargs=named, **self._options)
         builder.workflow.add_task(task)
         return cast("R", Handle(builder, step))
 
@@ -96,10 +96,10 @@ class TaskFunction(Generic[P, R]):
             items = self._together(builder, names, lists)
         step = builder.name(self.task_name)
         needs: dict[str, None] = {}
-        given = with_templates(items if isinstance(items, Handle) else list(items), needs, builder.workflow.objects)
-        named = {key: with_results(value, needs) for key, value in kwargs.items()}
+        given = builder.with_templates(items if isinstance(items, Handle) else list(items), needs, is_argument=True)
+        named = builder.with_results(kwargs, needs)
         parts = [Item(part) for part in range(len(lists))] if more else [Item()]
-        call = Task("child", self.fn, args=[*self._owner, *parts], kwargs=named, **self._options)
+        call = builder.task_class("child", self.fn, args=[*self._owner, *parts], kwargs=named, **self._options)
         inner = builder.workflow.step_of(call)
         config: dict[str, Json] = {"items": given, "step": inner, "max_parallel": max_parallel}
         builder.workflow.add_step(StepSpec(id=step, type="map", needs=tuple(needs), config=config))
@@ -109,11 +109,8 @@ class TaskFunction(Generic[P, R]):
         """The items of each call; a step puts them together if a list is not known yet."""
         if not any(isinstance(each, Handle) for each in lists):
             return together(names, *lists)
-        needs: dict[str, None] = {}
-        given = [with_results(each if isinstance(each, Handle) else list(each), needs) for each in lists]
-        step = builder.name(f"{self.task_name}-items")
-        builder.workflow.add_task(Task(step, together, dependencies=tuple(needs), args=[names, *given]))
-        return Handle(builder, step)
+        given = [each if isinstance(each, Handle) else list(each) for each in lists]
+        return builder.add_call(f"{self.task_name}-items", together, names, *given)
 
     if not TYPE_CHECKING:
 

@@ -8,8 +8,7 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
 from coterie.engine.definition import Workflow
-from coterie.engine.handle import Handle
-from coterie.engine.recording import RECORDING, WorkflowBuilder, mapped
+from coterie.engine.recording import RECORDING, WorkflowBuilder, resolved
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -167,14 +166,13 @@ class WorkflowFunction(Generic[P, R]):
         return Client().register(name, build(), **schedule)
 
     def _built(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Workflow, Any]:
-        builder = WorkflowBuilder(Workflow(self.id, self._name, **self._words))
+        has_templates = bool(self._words.get("inputs") or self._words.get("variables"))
+        builder = WorkflowBuilder(Workflow(self.id, self._name, **self._words), has_templates=has_templates)
         token = RECORDING.set(builder)
         try:
-            returned = self._recorded(args, kwargs)
+            return builder.workflow, builder.finish(self._recorded(args, kwargs))
         finally:
             RECORDING.reset(token)
-        builder.workflow.add_needs(builder.more_needs())
-        return builder.workflow, returned
 
     def _steps(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         """Adds its steps to the workflow that is being recorded."""
@@ -199,7 +197,7 @@ class WorkflowFunction(Generic[P, R]):
 
 def _resolved(value: Any, result: "WorkflowResult") -> Any:
     """`value` with what its handles stand for."""
-    return mapped(value, lambda leaf: result.results.get(leaf.step) if isinstance(leaf, Handle) else leaf)
+    return resolved(value, lambda handle: result.results.get(handle.step))
 
 
 def _in_event_loop() -> bool:

@@ -333,7 +333,7 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
 
 
 def test_an_iterator_without_an_end_is_a_failure() -> None:
-    with pytest.raises(ConfigurationFailure, match="the count that was returned has more than"):
+    with pytest.raises(ConfigurationFailure, match="a count has more than"):
         without_iterators(itertools.count())
 
 

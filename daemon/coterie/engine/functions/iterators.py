@@ -34,8 +34,8 @@ def without_iterators(value: Any, within: tuple[int, ...] = ()) -> Any:
         values = list(fields.values())
         entries = _changed(values, within)
         return value if entries is values else dict(zip(fields, entries, strict=True))
-    if isinstance(value, Iterator | MappingView) and not _is_written(value):
-        return _changed(_entries(cast("Iterable[Any]", value)), within)
+    if isinstance(value, Iterator | MappingView) and not _is_for_writing(value):
+        return _changed(listed(cast("Iterable[Any]", value)), within)
     return value
 
 
@@ -57,13 +57,16 @@ def _changed(entries: Sequence[Any], within: tuple[int, ...]) -> Sequence[Any]:
     return entries if all(new is old for new, old in zip(found, entries, strict=True)) else found
 
 
-def _is_written(value: object) -> bool:
-    """Is it a file that cannot be read?"""
-    readable = getattr(value, "readable", None)
-    return callable(readable) and not readable()
+def _is_for_writing(value: object) -> bool:
+    """Is it a file that can be written, or a database's cursor without rows? Read from where it stands, it is empty."""
+    if hasattr(value, "execute"):
+        return getattr(value, "description", "") is None
+    writable = getattr(value, "writable", None)
+    return callable(writable) and bool(writable())
 
 
-def _entries(value: Iterable[Any]) -> list[Any]:
+def listed(value: Iterable[Any]) -> list[Any]:
+    """The entries of an iterator, which is closed then. Raises ConfigurationFailure for one without an end."""
     entries = list(islice(value, ITERATED_MAX + 1))
     if callable(close := getattr(value, "close", None)):
         close()
@@ -74,6 +77,6 @@ def _entries(value: Iterable[Any]) -> list[Any]:
 
 def _endless(value: object) -> ConfigurationFailure:
     return ConfigurationFailure(
-        f"the {type(value).__qualname__} that was returned has more than {ITERATED_MAX} entries: return a part",
+        f"a {type(value).__qualname__} has more than {ITERATED_MAX} entries: hand on a part of them",
         detail="",
     )
