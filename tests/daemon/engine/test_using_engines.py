@@ -12,13 +12,16 @@ from uuid import uuid4
 import anyio
 import pytest
 
+from coterie.engine.context import current_context
 from coterie.engine.decorators import task, workflow
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.functions.worker_pool import WorkerCall
 from coterie.engine.journal.port import ExecutionRecord, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.outcome import WorkflowFailed
 from coterie.engine.performing.results import CACHED_BYTES_MAX, Results
+from coterie.engine.retry import RetryConfig
 from coterie.engine.settings import EngineSettings
 from coterie_protocols.errors import UserError
 
@@ -210,3 +213,70 @@ def test_only_some_bytes_of_results_are_remembered(tmp_path: Path) -> None:
     assert results.cached_bytes <= CACHED_BYTES_MAX
     assert [results.get(position)[0] for position in range(40)] == [*range(40)]
     journal.close()
+
+
+def test_with_a_store_a_step_gets_what_was_returned_whatever_others_did_to_it(tmp_path: Path) -> None:
+    seen: list[list[int]] = []
+
+    @task(retry=RetryConfig(max_attempts=2, base_delay=0.0))
+    def spoil(rows: list[int]) -> None:
+        seen.append(rows.copy())
+        rows.clear()
+        current_context().step_data("rows").clear()
+        if current_context().attempt == 1:
+            raise ConnectionError("refused")
+
+    @workflow
+    def spoils() -> None:
+        rows = task(name="rows")(lambda: [1, 2])()
+        first = spoil(rows)
+        mapped = task(name="pop")(lambda _, rows: rows.pop()).map([0], rows=rows).after(first)
+        spoil(rows).after(mapped)
+
+    spoils.options(store=tmp_path / "w.db")()
+    assert seen == [[1, 2]] * 4
+
+
+def test_the_threads_of_steps_read_a_store_side_by_side(tmp_path: Path) -> None:
+    @task
+    def read(step: str, rows: object) -> set[str]:
+        return {current_context().step_data(step)[0] for _ in range(500)}
+
+    @workflow
+    def reads() -> list[set[str]]:
+        return read.map(["a", "b"] * 4, rows=[task(name=name)(lambda name: [name])(name) for name in "ab"])
+
+    assert reads.options(store=tmp_path / "w.db")() == [{"a"}, {"b"}] * 4
+
+
+def test_a_large_result_is_read_once_for_all_calls_of_a_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.engine.performing.results.CACHED_BYTES_MAX", 50_000)
+    read: list[int] = []
+    result = SqliteJournal.result
+    monkeypatch.setattr(SqliteJournal, "result", lambda *args: read.append(args[2]) or result(*args))
+
+    @workflow
+    def measures() -> list[int]:
+        texts = task(name="texts")(lambda: ["x" * 2000] * 50)()
+        table = task(name="table")(lambda: {"x" * 2000: 1, "y" * 100_000: 2})()
+        return task(name="look")(lambda text, table: table[text]).map(texts, table=table)
+
+    assert measures.options(store=tmp_path / "w.db")() == [1] * 50
+    assert len(read) < 10
+
+
+def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent: list[str] = []
+    message = WorkerCall.message
+    monkeypatch.setattr(WorkerCall, "message", lambda *args: sent.append(repr(made := message(*args))) or made)
+
+    @workflow
+    def measures() -> list[int]:
+        return task(len).map(task(sorted)(["first", "second"]))
+
+    engine = WorkflowEngine(settings=EngineSettings(isolate_functions=True))
+    assert anyio.run(measures.execute_on, engine) == [5, 6]
+    engine.close()
+    assert sorted(("first" in each, "second" in each) for each in sent) == [(False, True), (True, False), (True, True)]

@@ -95,13 +95,13 @@ def bind_arguments(parameters: Parameters | None, results: Mapping[str, Any], it
     items = len(queue)
     named: dict[str, Any] = {}
     others: list[str] = []
-    for step, value in results.items():
+    for step in results:
         name = parameter_name(step)
         if name in parameters.names:
-            named[name] = value
+            named[name] = results[step]
         else:
             others.append(name)
-            queue.append(value)
+            queue.append(results[step])
     args, kwargs, taken = _fill(parameters, named, queue, items)
     if parameters.takes_rest:
         args += queue[taken:]

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Generator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from threading import Lock
 from typing import Any, Final, Literal
 from weakref import finalize
 
@@ -39,13 +40,14 @@ Row = tuple[Any, ...]
 class JournalFile:
     """The one connection to `path`, created with mode 0600 if need be, locked against other engines; None is memory.
 
-    Raises JournalInUse, JournalFailed, JournalDamaged. One thread at a time.
+    Raises JournalInUse, JournalFailed, JournalDamaged. One thread at a time writes; the threads of steps may read.
     """
 
     def __init__(self, path: Path | None, durability: Durability) -> None:
         self.path = path
         self.place = "the journal in memory" if path is None else str(path)
         self._closed = False
+        self._reading = Lock()  # from Python 3.12 on, threads that run the same query get each other's rows
         if path is not None and path.is_dir():
             raise JournalFailed(f"{path} is a folder", "name a file in it for the journal")
         self._lock = None if path is None else _locked(path)
@@ -59,7 +61,7 @@ class JournalFile:
 
     def all(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
         """All rows of a query; no read transaction is left open. Results are read after the end of an engine, too."""
-        with journal_errors(self.place):
+        with self._reading, journal_errors(self.place):
             if not self._closed or self.path is None:
                 return self.connection.execute(sql, values).fetchall()
             with closing(sqlite3.connect(f"{self.path.resolve().as_uri()}?mode=ro", uri=True)) as connection:

@@ -163,6 +163,7 @@ class EndedAttempts:
 
     def gather(self, position: int, now_ms: int) -> None:
         """All children of a map step have ended, and what they returned is committed."""
+        self._live.results.end_sharing(position)
         if self._machine.state(position) != "running":
             return  # it was stopped meanwhile
         running = self.mapping[position]

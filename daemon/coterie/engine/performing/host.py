@@ -20,6 +20,7 @@ from coterie.engine.model import Json, StepSpec
 from coterie.engine.performing.clock import MS
 from coterie.engine.performing.execution import NOW_S, LiveExecution
 from coterie.engine.performing.loop_watch import LoopWatch, Overdue
+from coterie.engine.performing.results import NeededResults
 from coterie.engine.performing.state import AttemptResult, Core, ExecutionState, Expanded, Failed, Returned, RunningStep
 from coterie.engine.performing.submissions import Submissions
 from coterie.engine.performing.time_limits import TimeLimits
@@ -260,11 +261,14 @@ class ExecutionHost:
         retries = step.retry.max_attempts > 1
         return Failed(failure, None, step.retry.why_no_retry(failure, running.retries + 1) if retries else "")
 
-    def _results(self, live: ExecutionState, position: int) -> dict[str, Json]:
+    def _results(self, live: ExecutionState, position: int) -> Mapping[str, Json]:
         """The results of a step's completed needs."""
         root = live.steps.root(position)
-        ids, state, get = live.graph.ids, live.machine.state, live.results.get
-        return {ids[need]: get(need) for need in live.graph.needs[root] if state(need) == "completed"}
+        ids, state = live.graph.ids, live.machine.state
+        positions = {ids[need]: need for need in live.graph.needs[root] if state(need) == "completed"}
+        return NeededResults(
+            positions, live.results.get if root == position else partial(live.results.get_shared, root)
+        )
 
     def _context(
         self,

@@ -1,7 +1,7 @@
 """The results of one execution: what steps returned, and what the journal keeps of it."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, Literal
 
@@ -43,6 +43,7 @@ class Results:
         self._cached: dict[int, tuple[Any, int]] = {}
         self.cached_bytes = 0
         self._unsaved: dict[int, bytes] = {}
+        self._shared: dict[int, dict[int, Any]] = {}  # by map step
         self.objects: dict[int, Any] = {} if earlier is None else earlier.objects
         self.here: ObjectsHere = ObjectsHere() if earlier is None else earlier.here
 
@@ -91,7 +92,10 @@ class Results:
         return self._keeping == "objects" or size <= self._bytes_max
 
     def get(self, position: int) -> Any:
-        """The result of that step; None if it returned nothing. Raises ConfigurationFailure."""
+        """The result of that step; None if it returned nothing. Raises ConfigurationFailure.
+
+        Of values in a store each caller gets a copy: a function may change what it gets, and a restart would undo that.
+        """
         if position in self.objects:
             return self.objects[position]
         value, _ = self._cached.get(position, (_UNKNOWN, 0))
@@ -99,8 +103,20 @@ class Results:
             return value
         data = self._unsaved.get(position) or self.journal.result(self._execution, position)
         value = None if data is None else self._read(data)
-        self._remember(position, value, len(data or b""))
+        if self._keeping != "values" or type(value) in _PLAIN:
+            self._remember(position, value, len(data or b""))
         return value
+
+    def get_shared(self, map_step: int, position: int) -> Any:
+        """The result of that step for a child of `map_step`: it is read once for all of them, until `end_sharing`."""
+        shared = self._shared.setdefault(map_step, {})
+        if position not in shared:
+            shared[position] = self.get(position)
+        return shared[position]
+
+    def end_sharing(self, map_step: int) -> None:
+        """Forgets what the children of a map step have read."""
+        self._shared.pop(map_step, None)
 
     def seen(self, position: int) -> Any:
         """The result for others than steps: of functions in other processes the JSON."""
@@ -131,6 +147,31 @@ class Results:
         known = self._cached.pop(position, None)
         if known is not None:
             self.cached_bytes -= known[1] + _ENTRY_BYTES
+
+
+class NeededResults(Mapping[str, Any]):
+    """The results of the steps at `positions`, by id, for one attempt. Each is read when it is first asked for."""
+
+    __slots__ = ("_known", "_positions", "_read")
+
+    def __init__(self, positions: Mapping[str, int], read: Callable[[int], Any]) -> None:
+        self._positions = positions
+        self._read = read
+        self._known: dict[str, Any] = {}
+
+    def __getitem__(self, step: str) -> Any:
+        if step not in self._known:
+            self._known[step] = self._read(self._positions[step])
+        return self._known[step]
+
+    def __contains__(self, step: object) -> bool:
+        return step in self._positions
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._positions)
+
+    def __len__(self) -> int:
+        return len(self._positions)
 
 
 def _is_large(value: Any) -> bool:

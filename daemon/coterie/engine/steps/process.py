@@ -176,6 +176,8 @@ def _result(call: StepCall[ProcessConfig], step: str) -> Json:
 
 
 def _results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
-    """The results that a worker needs: those of the needs, and those that the arguments refer to."""
-    named = references([call.config.args, call.config.kwargs])
-    return {**call.results, **{step: _result(call, step) for step in named if step not in call.results}}
+    """The results that a worker needs: those that the arguments refer to, and without arguments those of the needs."""
+    config = call.config
+    if config.args is None and config.kwargs is None:
+        return dict(call.results)
+    return {step: _result(call, step) for step in references([config.args, config.kwargs])}
