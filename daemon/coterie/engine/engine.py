@@ -178,16 +178,18 @@ class WorkflowEngine:
         QueueFull, KeyTaken, UserError; what goes wrong in steps is in the result.
         """
         async with self._using():
+            planned = self.submissions.plans.make(self.spec(workflow_id))
             request = ExecutionRequest(
-                self.spec(workflow_id),
+                planned.spec,
                 inputs or {},
                 key=None if key is None else str(key),
                 submitter=submitter,
                 priority=priority,
+                planned=planned,
             )
             record = self.submissions.accept(request)
             if record.state not in ("failed", "cancelled"):
-                self._warn_of_other_plan(record, request)
+                self._warn_of_other_plan(record, planned.hash)
                 return await self.perform(record)
             if not retry:
                 _log.warning(
@@ -195,14 +197,13 @@ class WorkflowEngine:
                     *(record.workflow, record.state, record.key),
                 )
                 return replace(self.result(record.id), reason=f"{record.reason} ({EARLIER})", earlier=True)
-            if record.plan_hash != self.submissions.plans.make(request.spec).hash:
+            if record.plan_hash != planned.hash:
                 return await self.perform(commands.renew(self.submissions, record, request))
             return await self.retry_workflow(record.id)
 
-    def _warn_of_other_plan(self, record: ExecutionRecord, request: ExecutionRequest) -> None:
-        if record.state != "completed" or not self.core.durable:
-            return  # without a store, a plan refers to objects of this process by numbers that are new each time
-        if record.plan_hash != self.submissions.plans.make(request.spec).hash:
+    def _warn_of_other_plan(self, record: ExecutionRecord, plan_hash: str) -> None:
+        # Without a store, a plan refers to objects of this process by numbers that are new each time.
+        if self.core.durable and record.plan_hash != plan_hash:
             _log.warning(
                 "the key %r is that of another plan of %s, whose result this is: take another key for other arguments",
                 *(record.key, record.workflow),

@@ -280,3 +280,27 @@ def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
     assert anyio.run(measures.execute_on, engine) == [5, 6]
     engine.close()
     assert sorted(("first" in each, "second" in each) for each in sent) == [(False, True), (True, False), (True, True)]
+
+
+def test_an_interrupted_key_says_that_it_goes_on_with_its_first_arguments(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    @task
+    async def load(day: str) -> str:
+        if current_context().attempt == 1:
+            interrupted.cancel()
+            await anyio.sleep_forever()
+        return day
+
+    nightly = workflow(id="nightly")(lambda day: load(day)).options(store=tmp_path / "w.db", key="night")
+
+    async def begin() -> None:
+        nonlocal interrupted
+        with anyio.CancelScope() as interrupted:
+            await nightly.execute("monday")
+
+    interrupted: anyio.CancelScope
+    anyio.run(begin)
+    assert not caplog.text
+    assert nightly("tuesday") == "monday"
+    assert "the key 'night' is that of another plan of nightly, whose result this is" in caplog.text
