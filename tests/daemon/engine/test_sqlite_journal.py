@@ -103,6 +103,17 @@ def test_durability_is_how_often_sqlite_syncs(
     file.close()
 
 
+def test_commits_that_are_synced_use_the_log_again_and_do_not_lengthen_it(path: Path) -> None:
+    sizes: list[int] = []
+    with closing(SqliteJournal(path)) as journal:
+        journal.create(accepted(1), sync=False)
+        for _ in range(4 * journal_file.LOG_COMMITS):
+            journal.commit("ex-00000001", [completed(0, str(len(sizes)).encode())])
+            sizes.append(path.with_name("journal.db-wal").stat().st_size)
+        assert journal.result("ex-00000001", 0) == str(len(sizes) - 1).encode()
+    assert sizes[0] < sizes[journal_file.LOG_COMMITS] == sizes[-1]
+
+
 def test_closing_puts_the_log_into_the_database_and_lets_go(path: Path) -> None:
     journal = open_fast(path)
     journal.create(accepted(1))

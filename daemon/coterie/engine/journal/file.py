@@ -23,6 +23,11 @@ MIGRATIONS: Final = "coterie.engine.journal"
 """The package with the migrations of the journal."""
 BUSY_TIMEOUT_S: Final = 0.25  # the whole engine waits meanwhile, and nobody else has business here
 WAL_PAGES: Final = 1_000  # a commit that makes the write-ahead log longer than this copies it into the database
+LOG_COMMITS: Final = 32
+"""After so many synced commits the write-ahead log is copied into the database, and written again from its beginning.
+
+To sync a file that has grown takes twice as long as to sync one that was overwritten: the file system commits, too.
+"""
 WAL_BYTES_KEPT: Final = 16 * 1024 * 1024  # a log that grew beyond this in one burst is cut back
 WAL_IDLE_BYTES_MAX: Final = 256 * 1024  # what may stay in the log while nothing runs
 CACHE_KIB: Final = 16 * 1024
@@ -47,6 +52,7 @@ class JournalFile:
         self.path = path
         self.place = "the journal in memory" if path is None else str(path)
         self._closed = False
+        self._commits = 0
         self._reading = Lock()  # from Python 3.12 on, threads that run the same query get each other's rows
         if path is not None and path.is_dir():
             raise JournalFailed(f"{path} is a folder", "name a file in it for the journal")
@@ -94,6 +100,18 @@ class JournalFile:
                     connection.execute("ROLLBACK")
                 if lazily:
                     connection.execute("PRAGMA synchronous = FULL")
+            if sync and self.durability == "strict":
+                self._rewind_log()
+
+    def _rewind_log(self) -> None:
+        self._commits += 1
+        if self._commits % LOG_COMMITS == 0:
+            self._checkpoint("PASSIVE")
+
+    def _checkpoint(self, mode: str) -> None:
+        # On a full disk the log stays what it is, and every commit is in it: the next one tells of the disk.
+        with suppress(sqlite3.OperationalError):
+            self.connection.execute(f"PRAGMA wal_checkpoint({mode})")
 
     def used_bytes(self) -> int:
         """The size of the database without what is free in it."""
@@ -129,9 +147,7 @@ class JournalFile:
         if self.path is None:
             return  # it lives as long as somebody may ask for results
         try:
-            # On a full disk the log stays what it is, and every commit is in it: the next opening goes on from there.
-            with suppress(sqlite3.OperationalError):
-                self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._checkpoint("TRUNCATE")
         finally:
             self.connection.close()
             self._unlock()

@@ -1,11 +1,9 @@
 """The `Journal` port on one SQLite file."""
 
-import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from coterie.engine.journal.errors import failure_of
 from coterie.engine.journal.executions import ExecutionRecords
 from coterie.engine.journal.file import Durability, JournalFile, Row
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, KeptNote, StepRow
@@ -87,28 +85,15 @@ class SqliteJournal:
         number = self._executions.number(execution)
         needed: list[Row] = []
         values = self._values(number, rows, needed)  # large results are on the disk before the rows that name them
-        connection = self._file.connection
-        try:
-            connection.execute("BEGIN IMMEDIATE")
-            try:
-                if values:
-                    connection.executemany(PUT_STEP, values)
-                if needed:
-                    connection.executemany(_NEEDS_FILE, needed)
-                if notes:
-                    first = self._file.integer(_LAST_NOTE, (number,)) + 1
-                    numbered = enumerate(notes, first)
-                    connection.executemany(PUT_NOTE, [note_values(number, at, note) for at, note in numbered])
-                if change is not None:
-                    self._change(number, change)
-                connection.execute("COMMIT")
-            finally:
-                if connection.in_transaction:
-                    connection.execute("ROLLBACK")
-        except sqlite3.Error as error:
-            if (failure := failure_of(self._file.place, error)) is None:
-                raise
-            raise failure from error
+        with self._file.transaction() as connection:
+            connection.executemany(PUT_STEP, values)
+            if needed:
+                connection.executemany(_NEEDS_FILE, needed)
+            if notes:
+                numbered = enumerate(notes, self._file.integer(_LAST_NOTE, (number,)) + 1)
+                connection.executemany(PUT_NOTE, [note_values(number, at, note) for at, note in numbered])
+            if change is not None:
+                self._change(number, change)
 
     def execution(self, id_: str) -> ExecutionRecord:
         """One execution. Raises NotFound."""
