@@ -4,6 +4,7 @@ The floors do what nobody can leave out: a task per node, and SQLite commits wit
 engine and floor; told is the median.
 """
 
+import gc
 import json
 import random
 import sqlite3
@@ -37,6 +38,7 @@ CHAIN = 100
 FAN = 1000
 CONCURRENT = 10
 MICRO = 1e6
+TIMES_FLOOR_MAX = {"chain": 1.3, "fan": 2.0, "shells": 1.7, "plan": 2.0}
 
 
 async def give(*values: object) -> object:
@@ -110,9 +112,9 @@ def floor_s(tasks: int, store: Path, together: int) -> float:
 
 def per_task(effort: Effort) -> Iterator[Figure]:
     """Chain and fan-out."""
-    for name, workflow, tasks, together, goal in (
-        ("chain of 100, strict", chain(CHAIN), CHAIN, 1, 350.0),
-        ("fan-out of 1,000, strict", fan(FAN), FAN + 1, CONCURRENT, 80.0),
+    for name, workflow, tasks, together in (
+        ("chain of 100, strict", chain(CHAIN), CHAIN, 1),
+        ("fan-out of 1,000, strict", fan(FAN), FAN + 1, CONCURRENT),
     ):
         ours: dict[str, list[float]] = {"strict": [], "relaxed": [], "nothing stored": [], "asyncio": []}
         floors: list[float] = []
@@ -127,6 +129,7 @@ def per_task(effort: Effort) -> Iterator[Figure]:
         floor = statistics.median(floors) / tasks * MICRO
         told = f"bare trio, {together} to a commit"
         strict = statistics.median(ours["strict"]) / tasks * MICRO
+        goal = TIMES_FLOOR_MAX[workflow.id] * floor
         yield Figure(what=name, value=strict, unit="us/task", goal=goal, floor=floor, floor_is=told)
         for variant in ("relaxed", "nothing stored", "asyncio"):
             value = statistics.median(ours[variant]) / tasks * MICRO
@@ -177,13 +180,14 @@ def parallel(_: Effort) -> Iterator[Figure]:
             yield Figure(what=f"{branches} branches of 1 s, {how}", value=took_s, unit="s", goal=1.1)
 
 
-def plans(_: Effort) -> Iterator[Figure]:
+def plans(effort: Effort) -> Iterator[Figure]:
     """Planning from the text of a document, with about 1.5 needs a step."""
-    for count, goal in ((100, 2.0), (10_000, 20.0), (100_000, 500.0)):
+    for count in (100, 10_000, 100_000):
         text = json.dumps(spec_to_json(layered(count)))
-        times = [(_timed(partial(_plan, text)), _timed(partial(_order, text))) for _ in range(7)]
+        times = [(_timed(partial(_plan, text)), _timed(partial(_order, text))) for _ in range(ROUNDS[effort])]
         plan_ms, floor_ms = map(statistics.median, zip(*times, strict=True))
         what = f"read, validate and plan {count:,} steps"
+        goal = TIMES_FLOOR_MAX["plan"] * floor_ms if count >= 10_000 else 2.0
         yield Figure(what=what, value=plan_ms, unit="ms", goal=goal, floor=floor_ms, floor_is="json and plain Kahn")
 
 
@@ -224,6 +228,7 @@ def kahn(steps: list[dict[str, Any]]) -> int:
 
 
 def _timed(measured: Callable[[], object]) -> float:
+    gc.collect()  # else a full collection, which takes as long as a plan, falls to one side in each round
     start = time.perf_counter()
     measured()
     return (time.perf_counter() - start) * 1e3
@@ -237,7 +242,7 @@ def shells(effort: Effort) -> Iterator[Figure]:
         workflow.add_task(Task(f"s{number}", type="shell", config={"run": "true"}))
     ours: list[float] = []
     makes: list[float] = []
-    for _ in range(3):
+    for _ in range(ROUNDS[effort]):
         with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
             makefile = Path(folder) / "Makefile"
             rules = "\n".join(f"t{number}:\n\t@true;" for number in range(count))
@@ -245,8 +250,9 @@ def shells(effort: Effort) -> Iterator[Figure]:
             makes.append(_timed(lambda: subprocess.run(["make", "-s", "-j2", "-C", folder], check=True)))
             ours.append(engine_s(workflow, Path(folder) / "engine.db") * 1e3)
     value, floor = (statistics.median(times) * 1e3 / count for times in (ours, makes))
+    goal = TIMES_FLOOR_MAX[workflow.id] * floor
     yield Figure(
-        what="shell step, captured, durable", value=value, unit="us", goal=700.0, floor=floor, floor_is="make -j2"
+        what="shell step, captured, durable", value=value, unit="us", goal=goal, floor=floor, floor_is="make -j2"
     )
 
 
