@@ -1,6 +1,7 @@
 """Executions hold in rarer weather: sub-workflows, branches, maps that were interrupted, undoing that fails."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -540,5 +541,31 @@ def test_what_a_step_makes_of_an_interruption_is_not_how_it_ended(run: Run, tmp_
             if not interrupted:
                 assert engine.result(engine.execution("w").id).results["stubborn"] == "try 2"
             engine.close()
+
+    run(main)
+
+
+def test_nor_what_steps_return_when_they_are_interrupted_together(run: Run) -> None:
+    async def main() -> None:
+        engine = WorkflowEngine(max_concurrent_tasks=21)
+
+        async def stubborn() -> str:
+            with suppress(anyio.get_cancelled_exc_class()):
+                await anyio.sleep_forever()
+            return "half of it"
+
+        async def interrupts() -> None:
+            await anyio.wait_all_tasks_blocked()
+            engine.submissions.live[current_context().execution_id].post(lambda _: None)  # a turn is due
+            scope.cancel()
+
+        workflow = engine.create_workflow("w")
+        for number in range(20):
+            workflow.add_task(Task(f"s{number}", stubborn))
+        workflow.add_task(Task("interrupts", interrupts))
+        with anyio.CancelScope() as scope:
+            await engine.execute_workflow("w")
+        assert dict(engine.result(engine.execution("w").id).results) == {}
+        engine.close()
 
     run(main)

@@ -74,6 +74,8 @@ def _kept(value: Any, leaf: Leaf, reserved: str, within: tuple[int, ...]) -> Jso
 def is_json(value: Any, reserved: str = _MARK) -> bool:
     """Does JSON give back the very same? All values of one level are looked at together, which is quick."""
     level = [value]
+    if type(value) in _ATOMS:
+        return type(value) not in _CHECKED or _atoms_fit(type(value), level)
     for _ in range(DEPTH_MAX):
         kinds: set[type[Any]] = set(map(type, level))
         if not kinds <= _JSON:

@@ -34,11 +34,13 @@ from coterie.engine.performing.state import (
 )
 from coterie_protocols.errors import UserError
 
-NOW_S: Final = float("-inf")
-"""The deadline of what is cancelled already."""
-
 LOST_MAX: Final = 10
 """The number of times that a step is started again after the engine died while it ran: it may be the cause."""
+
+
+def is_cancelled() -> bool:
+    """Is the task that asks cancelled?"""
+    return anyio.current_effective_deadline() == float("-inf")
 
 
 class AlreadyOver(UserError):
@@ -122,6 +124,7 @@ class LiveExecution(ExecutionState):
                 self._over = self._act()
                 while not self._over:
                     await self._wait()
+                    await anyio.lowlevel.checkpoint_if_cancelled()  # what steps make of that is not how they ended
                     self._over = self._over or self._turn()
         finally:
             self._leave()
@@ -345,11 +348,9 @@ class LiveExecution(ExecutionState):
             if running.stopping:
                 self.post(partial(self.attempts.end, running, Stopped()))
             raise
-        if not running.stopping and anyio.current_effective_deadline() == NOW_S:
-            return  # interrupted: what the step makes of its cancellation is not how it ended
         # Others may end in this turn of the loop too. And a loop that closes cancels all of its tasks one by one: what
         # looks like a failure then is none, and the execution's own task, cancelled as well, takes no further turn.
-        if len(self.running) > 1 or self._inbox or isinstance(result, Failed):
+        if len(self.running) > 1 or self._inbox or isinstance(result, Failed) or is_cancelled():
             self.post(partial(self.attempts.end, running, result))
             return
         self._inbox.append(partial(self.attempts.end, running, result))

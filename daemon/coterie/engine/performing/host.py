@@ -18,7 +18,7 @@ from coterie.engine.functions.threads import call_in_thread
 from coterie.engine.functions.values import as_json
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.performing.clock import MS
-from coterie.engine.performing.execution import NOW_S, LiveExecution
+from coterie.engine.performing.execution import LiveExecution, is_cancelled
 from coterie.engine.performing.loop_watch import LoopWatch, Overdue
 from coterie.engine.performing.results import NeededResults
 from coterie.engine.performing.state import AttemptResult, Core, ExecutionState, Expanded, Failed, Returned, RunningStep
@@ -311,7 +311,7 @@ class ExecutionHost:
 def _passing_part(error: BaseException) -> BaseException | None:
     """The part of an error that is not the step's own: the end of the program, or that somebody stopped the step."""
     kinds: tuple[type[BaseException], ...] = (KeyboardInterrupt, GeneratorExit)
-    if anyio.current_effective_deadline() == NOW_S:
+    if is_cancelled():
         kinds = (*kinds, anyio.get_cancelled_exc_class())
     if isinstance(error, BaseExceptionGroup):
         return error.split(kinds)[0]
