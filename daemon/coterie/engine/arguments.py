@@ -7,6 +7,7 @@ from coterie.engine.functions.iterators import listed
 from coterie.engine.model import Json
 
 CONTAINERS: Final = (dict, list, tuple, set, frozenset)
+_LAZY: Final = (Iterator, MappingView)
 _OPEN: Final = "${{"
 
 
@@ -28,7 +29,7 @@ def mapped(value: Any, change: Callable[[Any], Any]) -> Any:
 
 def _is_lazy(kind: type) -> bool:
     """Is it one of Python's own iterators, or a view of a dict? Files and cursors are for the task to use."""
-    return kind.__module__ in ("builtins", "itertools") and issubclass(kind, Iterator | MappingView)
+    return kind.__module__ in ("builtins", "itertools") and issubclass(kind, _LAZY)
 
 
 def is_named_tuple(value: object) -> bool:

@@ -74,8 +74,14 @@ def _script_module(source_root: Path | None) -> str:
             "functions typed into an interpreter cannot be run in another process",
             "put them into a file, and import it",
         )
+    return _module_at(file, None if source_root is None else source_root.resolve())
+
+
+@lru_cache(maxsize=1)
+def _module_at(file: str, source_root: Path | None) -> str:
+    """The module that a file is. Each call of a task asks, and the file system would take longer than all the rest."""
     path = Path(file).resolve()
-    root = (source_root or path.parent).resolve()
+    root = source_root or path.parent
     if not path.is_relative_to(root):
         raise UserError(
             f"{path} lies outside of the source tree {root}", "submit from the folder that holds the script"
