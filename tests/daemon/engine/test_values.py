@@ -194,6 +194,18 @@ def test_what_cannot_be_kept_is_named_with_a_way_out() -> None:
         kept({"rows": [1, threading.Lock()]}, pickled)
 
 
+class Refused(Exception):
+    """Python pickles it, and cannot read it again."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
+
+
+def test_what_could_not_be_read_again_is_not_kept() -> None:
+    with pytest.raises(ConfigurationFailure, match=r"a Refused cannot be kept, .*missing 1 required .*: pass on what"):
+        kept([Refused(403, "no")], pickled)
+
+
 def test_a_list_that_holds_itself() -> None:
     endless: list[Any] = [1]
     endless.append(endless)
@@ -307,6 +319,9 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
         for number in range(3):
             yield number
 
+    async def begins_to_count() -> AsyncIterator[int]:
+        return counted()
+
     (tmp_path / "lines").write_text("a\nb\n")
     makers: list[tuple[Callable[[], Any], Any]] = [
         (lambda: zip("ab", range(2), strict=True), [("a", 0), ("b", 1)]),
@@ -315,6 +330,7 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
         (lambda: {"rows": map(str, range(2))}, {"rows": ["0", "1"]}),
         (lambda: {"a": 1}.keys(), ["a"]),
         (counted, [0, 1, 2]),
+        (begins_to_count, [0, 1, 2]),
     ]
 
     async def main() -> None:

@@ -25,6 +25,7 @@ def pickled(value: Any) -> Json:
     """The object for a file or another process. Raises ConfigurationFailure that names the type."""
     try:
         data = pickle.dumps(value, protocol=5)
+        pickle.loads(data)  # or its step would count as completed, with a result that nobody can ever read
     except Exception as error:  # noqa: BLE001 - a stranger's __reduce__ may raise anything
         raise ConfigurationFailure(
             f"a {type(value).__qualname__} cannot be kept, or handed to another process ({error}): pass on what it is "

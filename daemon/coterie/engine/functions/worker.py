@@ -183,21 +183,23 @@ def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
     if iscoroutinefunction(function) and getattr(function, "coterie_backend", "asyncio") == "trio":
         import trio
 
-        return without_iterators(trio.run(lambda: function(*args, **kwargs)))
+        return trio.run(lambda: _finished(function(*args, **kwargs)))
     value = without_iterators(function(*args, **kwargs))
-    if isinstance(value, AsyncIterator):
-        value = gathered(value)
-    if not isawaitable(value):
+    if not isawaitable(value) and not isinstance(value, AsyncIterator):
         return value
     backend = getattr(function, "coterie_backend", "asyncio")
     if backend != "asyncio":
         raise ConfigurationFailure(f"coterie_backend is {backend!r}; it can be 'asyncio' or 'trio'", detail="")
     import asyncio  # noqa: TID251 - what users' async functions run on unless they say otherwise
 
-    async def finish() -> Any:
-        return without_iterators(await value)
+    return asyncio.run(_finished(value))
 
-    return asyncio.run(finish())
+
+async def _finished(value: Any) -> Any:
+    """The result of an async function, or the entries of an async generator."""
+    if isawaitable(value):
+        value = without_iterators(await value)
+    return await gathered(value) if isinstance(value, AsyncIterator) else value
 
 
 def _failed(error: Exception) -> bytes:

@@ -147,14 +147,11 @@ class ExecutionHost:
         A thread cannot be stopped: where its step is cancelled it runs on, and what it returns is dropped.
         """
         if iscoroutinefunction(function):
-            return without_iterators(await function(*args, **kwargs))
-
-        def call() -> Any:
-            return without_iterators(function(*args, **kwargs))
-
-        value = await call_in_thread(call, self._threads())
-        if isawaitable(value):
-            return without_iterators(await value)
+            value = without_iterators(await function(*args, **kwargs))
+        else:
+            value = await call_in_thread(lambda: without_iterators(function(*args, **kwargs)), self._threads())
+            if isawaitable(value):
+                value = without_iterators(await value)
         return await gathered(value) if isinstance(value, AsyncIterator) else value
 
     @property
