@@ -201,6 +201,11 @@ class WorkflowEngine:
                 return await self.perform(commands.renew(self.submissions, record, request))
             return await self.retry_workflow(record.id)
 
+    async def execute_built(self, workflow: Workflow, *, key: Key | None = None, retry: bool = False) -> WorkflowResult:
+        """Registers a workflow and executes it, though other threads do the same with others of that id meanwhile."""
+        async with self._using():
+            return await self.execute_workflow(self.add_workflow(workflow).id, key=key, retry=retry)
+
     def _warn_of_other_plan(self, record: ExecutionRecord, plan_hash: str) -> None:
         # Without a store, a plan refers to objects of this process by numbers that are new each time.
         if self.core.durable and record.plan_hash != plan_hash:
@@ -217,6 +222,7 @@ class WorkflowEngine:
         elif record.state not in RUN_ENDED:
             async with self.hosting() as host:
                 await self.submissions.run(record, host)
+                return self.result(record.id)  # before others end: without a store only the last keep their objects
         return self.result(record.id)
 
     async def resume(self) -> list[WorkflowResult]:

@@ -94,6 +94,7 @@ class WorkflowFunction(Generic[P, R]):
 
         from coterie.engine.functions.threads import leave_threads_behind
         from coterie.engine.outcome import WorkflowFailed
+        from coterie.engine.performing.loop_watch import steps_hear_ctrl_c
 
         if _in_event_loop():
             raise RuntimeError(
@@ -104,7 +105,8 @@ class WorkflowFunction(Generic[P, R]):
 
         async def execute() -> R:
             leave_threads_behind()
-            return await self._executed(built, returned)
+            with steps_hear_ctrl_c():
+                return await self._executed(built, returned)
 
         try:
             return anyio.run(execute)
@@ -131,8 +133,7 @@ class WorkflowFunction(Generic[P, R]):
             engine.close()
 
     async def _executed_on(self, engine: "WorkflowEngine", built: Workflow, returned: Any) -> R:
-        engine.add_workflow(built)
-        result = await engine.execute_workflow(built.id, key=self._key, retry=self._retry)
+        result = await engine.execute_built(built, key=self._key, retry=self._retry)
         result.raise_for_status()
         return cast("R", _resolved(returned, result))
 

@@ -2,6 +2,7 @@
 
 import asyncio  # noqa: TID251 - what steps of users run on
 import logging
+import signal
 import subprocess
 import sys
 import threading
@@ -187,6 +188,33 @@ def test_a_program_ends_though_to_thread_hangs_in_an_async_step(tmp_path: Path) 
         [sys.executable, "flow.py"], capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path, check=False
     )
     assert (ended.returncode, ended.stdout) == (0, "2 1\n"), ended.stderr
+
+
+INTERRUPTED = """
+import os, signal, sys, time
+from coterie import current_context, task, workflow
+
+@task
+async def blocks():
+    if current_context().attempt == 1:
+        os.kill(os.getpid(), signal.SIGINT)
+        time.sleep(3600)
+    return "second try"
+
+print(workflow(id="w")(lambda: blocks()).options(store="w.db", key="k")())
+"""
+
+
+def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path) -> None:
+    def run() -> subprocess.CompletedProcess[str]:
+        as_in_a_terminal = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+        command = [sys.executable, "-c", as_in_a_terminal + INTERRUPTED]
+        return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path, check=False)
+
+    ended = run()
+    assert (ended.returncode, ended.stderr.splitlines()[-1]) == (-signal.SIGINT, "KeyboardInterrupt")
+    assert ended.stderr.count("Traceback") == 1
+    assert run().stdout == "second try\n"
 
 
 @pytest.mark.parametrize("own_threads", [True, False])

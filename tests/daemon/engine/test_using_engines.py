@@ -5,11 +5,14 @@ import os
 import threading
 import traceback
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import date
 from pathlib import Path
 from uuid import uuid4
 
 import anyio
+import anyio.lowlevel
 import pytest
 
 from coterie.engine.context import current_context
@@ -21,6 +24,7 @@ from coterie.engine.journal.port import ExecutionRecord, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.outcome import WorkflowFailed
 from coterie.engine.performing.results import CACHED_BYTES_MAX, Results
+from coterie.engine.performing.submissions import OBJECTS_MAX
 from coterie.engine.retry import RetryConfig
 from coterie.engine.settings import EngineSettings
 from coterie_protocols.errors import UserError
@@ -176,6 +180,56 @@ def test_functions_in_other_processes_tell_their_line_and_their_logs(tmp_path: P
     again = WorkflowEngine(settings=settings, store=tmp_path / "engine.db")
     assert 'apart_logs.py", line 8, in load' in again.result(id_).tracebacks["load"]
     again.close()
+
+
+# --- one workflow function for many requests ---
+
+
+@pytest.mark.parametrize("stored", [True, False])
+def test_threads_that_wait_for_an_engine_get_the_results_of_their_own_arguments(tmp_path: Path, stored: bool) -> None:
+    engine, requests = WorkflowEngine(store=tmp_path / "engine.db" if stored else None), 6
+
+    @task
+    async def charge(customer: int) -> int:
+        with anyio.fail_after(20):
+            while customer == 0 and len(engine._turns._waiting) < requests - 1:
+                begun.set()
+                await anyio.lowlevel.checkpoint()
+        return customer
+
+    def view(customer: int) -> int:
+        assert customer == 0 or begun.wait(20)
+        return asyncio.run(order.execute_on(engine, customer))
+
+    begun, order = threading.Event(), workflow(id="order")(lambda customer: charge(customer))
+    with closing(engine), ThreadPoolExecutor(requests) as threads:
+        assert list(threads.map(view, range(requests))) == list(range(requests))
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_many_executions_that_end_together_return_their_objects(backend: str) -> None:
+    made: list[list[int]] = [[] for _ in range(4 * OBJECTS_MAX)]
+
+    @task
+    async def make(number: int) -> list[int]:
+        return made[number]
+
+    async def request(number: int) -> None:
+        assert await workflow(id="w")(lambda: make(number)).execute_on(engine) is made[number]
+
+    async def main() -> None:
+        async with anyio.create_task_group() as requests:
+            for number in range(len(made)):
+                requests.start_soon(request, number)
+
+    with closing(WorkflowEngine(100)) as engine:
+        anyio.run(main, backend=backend)
+
+
+def test_requests_that_each_open_one_store_are_told_to_share_an_engine(tmp_path: Path) -> None:
+    with closing(WorkflowEngine(store=tmp_path / "w.db")), pytest.raises(UserError, match="another engine") as caught:
+        workflow(id="w")(lambda: None).options(store=tmp_path / "w.db")()
+    assert "execute_on(engine" in caught.value.hint
 
 
 # --- large results ---

@@ -236,7 +236,8 @@ def _locked(path: Path) -> int:
         os.close(lock)
         raise JournalInUse(
             f"another engine uses {path}" + (f" (process {owner})" if owner else ""),
-            "submit to that one, or end it, or give this one a file of its own",
+            "share one engine in a program, by `await etl.execute_on(engine, ...)`; else submit to the other one, "
+            "or end it, or give this one a file of its own",
         ) from None
     except OSError as error:
         os.close(lock)

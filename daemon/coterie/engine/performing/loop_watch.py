@@ -105,13 +105,15 @@ class LoopWatch:
 
     def interrupt(self, frame: FrameType | None) -> None:
         """Raises Overdue in a step that blocks this thread and whose time is over, but not in the loop's own code."""
-        if self._thread != threading.get_ident() or not may_end(frame):
-            return
-        blocking = self._blocking()
+        blocking = self._blocking() if self.runs_step(frame) else None
         if blocking is not None and self._is_over(blocking[1]):
             raise Overdue(
                 f"{blocking[1].sentence()}, and blocked all other steps{_place(frame)}; write it without async"
             )
+
+    def runs_step(self, frame: FrameType | None) -> bool:
+        """Is this frame of this thread the code of one of its steps?"""
+        return self._thread == threading.get_ident() and may_end(frame) and self._blocking() is not None
 
     def _blocking(self) -> tuple[RunningStep, TimeLimits] | None:
         """The step whose code runs now."""
@@ -172,6 +174,31 @@ def _are_idle() -> bool:
 def _interrupt(_: int, frame: FrameType | None) -> None:
     for watch in _HERE.loops.copy():
         watch.interrupt(frame)
+
+
+@contextmanager
+def steps_hear_ctrl_c() -> Generator[None]:
+    """Has Ctrl+C cancel an async step whose code runs, at once; for an event loop of our own.
+
+    asyncio only cancels its main task, which does nothing for as long as a step blocks the loop.
+    """
+    asyncios: Any = signal.getsignal(signal.SIGINT)
+    is_asyncios = isinstance(asyncios, partial) and asyncios.func.__module__ == "asyncio.runners"
+    if not is_asyncios or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        asyncios(number, frame)
+        if any(watch.runs_step(frame) for watch in _HERE.loops.copy()):
+            raise anyio.get_cancelled_exc_class()
+
+    signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGINT) is interrupt:
+            signal.signal(signal.SIGINT, asyncios)
 
 
 def _hears_signals() -> bool:
