@@ -7,7 +7,7 @@ from typing import Any
 
 from coterie.engine.explaining import position_of
 from coterie.engine.journal.port import ExecutionRecord, KeptNote, StepRow
-from coterie.engine.model import RUN_ENDED, Json, checked_inputs
+from coterie.engine.model import RUN_ENDED, Json, checked_inputs, require_json
 from coterie.engine.performing.execution import LiveExecution
 from coterie.engine.performing.submissions import ExecutionRequest, Submissions
 from coterie_protocols.errors import NotFound, UserError
@@ -169,14 +169,16 @@ def _downstream(dependents: "Any", start: list[int]) -> set[int]:
 
 
 async def signal(submissions: Submissions, id_: str, name: str, data: Json) -> None:
-    """Sends a signal to an execution that has not ended."""
+    """Sends a signal to an execution that has not ended. Raises BadInputs."""
+    require_json(data, "the data of the signal")
     live = await _required(submissions, id_)
     await live.perform(lambda now_ms: live.note("signalled", None, {"name": name, "data": data}, now_ms))
     live.wake_waiting_steps()
 
 
 async def answer(submissions: Submissions, id_: str, step: str, value: Json) -> None:
-    """Answers an `input` step. Raises NotAsked, BadAnswer."""
+    """Answers an `input` step. Raises NotAsked, BadAnswer, BadInputs."""
+    require_json(value, "the answer")
     live = await _required(submissions, id_)
     position = position_of(live, step)
     check_answer(submissions.core.journal.notes(live.record.id, position), step, value)

@@ -129,8 +129,18 @@ class BadInputs(UserError):
     exit_code = 65
 
 
+def require_json(value: object, what: str) -> None:
+    """Raises BadInputs for a value that a journal could not write. `what` names it."""
+    try:
+        json.dumps(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise BadInputs(f"{what} is no JSON ({error})", "give texts, numbers, lists and dicts") from None
+
+
 def checked_inputs(spec: WorkflowSpec, given: Mapping[str, Json]) -> dict[str, Json]:
     """The inputs with their defaults; a workflow that declares none takes any. Raises BadInputs with all problems."""
+    for name, value in given.items():
+        require_json(value, f"the input {name!r}")
     if not spec.inputs:
         return dict(given)
     known = {declared.name: declared for declared in spec.inputs}

@@ -182,6 +182,29 @@ def test_functions_in_other_processes_tell_their_line_and_their_logs(tmp_path: P
     again.close()
 
 
+def test_inputs_signals_and_answers_that_are_no_json_are_refused_and_end_nothing() -> None:
+    day = {"day": date(2026, 1, 1)}
+
+    async def main() -> None:
+        engine = WorkflowEngine()
+        waits = engine.create_workflow("w")
+        waits.add_task(Task("waits", type="wait", config={"signal": "go"}))
+        with pytest.raises(UserError, match=r"the input 'when' is no JSON \(.* date .*"):
+            await engine.execute_workflow("w", {"when": day})
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(engine.execute_workflow, "w")
+            await anyio.wait_all_tasks_blocked()
+            with pytest.raises(UserError, match="the data of the signal is no JSON"):
+                await engine.signal("w", "go", day)
+            with pytest.raises(UserError, match="the answer is no JSON"):
+                await engine.answer("w", "waits", day)
+            await engine.signal("w", "go", "2026-01-01")
+        assert engine.get_workflow_status("w").status == "completed"
+        engine.close()
+
+    anyio.run(main)
+
+
 # --- one workflow function for many requests ---
 
 
