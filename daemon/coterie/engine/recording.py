@@ -81,7 +81,7 @@ class WorkflowBuilder:
         return mapped(mapped(value, self._argument), refer)
 
     def with_templates(self, value: Any, needs: dict[str, None], *, is_argument: bool = False) -> Json:
-        """Replaces handles in the settings of a step by templates; those that users wrote stay, but in an argument."""
+        """Replaces handles in the settings of a step by templates. `is_argument`: its texts are for a task."""
 
         def write(leaf: Any) -> Json:
             if not isinstance(leaf, Handle):
@@ -108,7 +108,7 @@ class WorkflowBuilder:
         return returned
 
     def _argument(self, leaf: Any) -> Any:
-        """Checks a part of an argument. Of a named tuple with results a step makes one; other subclasses get plain."""
+        """Checks a part of an argument. A step makes a named tuple of results; other containers become plain ones."""
         if isinstance(leaf, str):
             self._check_text(leaf)
         elif isinstance(leaf, CONTAINERS) and handles_in(leaf):
