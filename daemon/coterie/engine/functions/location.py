@@ -190,6 +190,8 @@ def fingerprint(function: Function) -> str:
 
     function = plain(function)
     try:
+        if inspect.getfile(function) == "<string>":  # for all that `exec` made, 3.13 gives the text of `python -c`
+            raise OSError("it has no source")
         text = textwrap.dedent(inspect.getsource(function)).encode("utf-8", "surrogatepass")
     except (OSError, TypeError):
         text = _code_text(inspect.unwrap(function))
