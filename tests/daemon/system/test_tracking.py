@@ -9,6 +9,7 @@ import pytest
 from coterie.system.processes import tracking
 from coterie.system.processes.client import start_interpreter
 from coterie.system.processes.tracking import origin_of
+from coterie_protocols.errors import UserError
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40
 RELEASED = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
@@ -85,3 +86,10 @@ def test_a_hidden_ancestor_of_our_own_is_a_supervisor(parents: dict[int, int], m
     parents[CLIENT] = SUPERVISOR
     hide(monkeypatch)
     assert origin_of(CLIENT) == "job"
+
+
+def test_a_python_that_cannot_supervise_commands_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("os.pidfd_open")
+    with pytest.raises(UserError, match=r"built without os\.pidfd_open") as caught:
+        start_interpreter("supervisor", "test-old-python")
+    assert "conda" in caught.value.hint

@@ -19,6 +19,7 @@ import anyio
 from coterie.system.processes.process_table import TRACKING_VARIABLE
 from coterie.system.processes.supervisor import ENGINE, MESSAGE_BYTES_MAX
 from coterie.system.processes.tracking import JOB_MARK, SUPERVISOR_VARIABLE, kill_tracked
+from coterie_protocols.errors import UserError
 
 CLOSE_S_MAX: Final = 8.0
 STEP_NICENESS: Final = 10
@@ -136,8 +137,13 @@ def memory_file(data: bytes) -> int:
 def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, SupervisorSocket]:
     """Starts `main` of a module of this package: a bare interpreter with one socket. Returns the pid and our end.
 
-    It and all that it will start are nicer than this process by `niceness`.
+    It and all that it will start are nicer than this process by `niceness`. Raises UserError.
     """
+    if not hasattr(os, "pidfd_open") or not hasattr(os, "memfd_create"):
+        raise UserError(
+            f"{sys.executable} cannot supervise commands: it was built without os.pidfd_open or os.memfd_create",
+            "conda's Pythons are built so: install Coterie with the Python of your distribution, or of pyenv",
+        )
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     mark = [JOB_MARK] if module == "foreman" else []
     with theirs:
