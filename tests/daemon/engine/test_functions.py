@@ -284,6 +284,7 @@ def test_a_fingerprint_changes_with_the_code() -> None:
     assert fingerprint(scope["a"]) != fingerprint(scope["c"])
     assert fingerprint(top_level) != fingerprint(Holder.made)
     assert fingerprint(decorated) == fingerprint(decorated.fn)
+    assert fingerprint(functools.cache(top_level)) == fingerprint(top_level)
     assert len(fingerprint(len)) == 64
 
 

@@ -4,6 +4,7 @@ import hashlib
 import importlib
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from pathlib import Path
@@ -188,13 +189,11 @@ def fingerprint(function: Function) -> str:
     import inspect
     import textwrap
 
-    function = plain(function)
-    try:
-        if inspect.getfile(function) == "<string>":  # for all that `exec` made, 3.13 gives the text of `python -c`
-            raise OSError("it has no source")
-        text = textwrap.dedent(inspect.getsource(function)).encode("utf-8", "surrogatepass")
-    except (OSError, TypeError):
-        text = _code_text(inspect.unwrap(function))
+    function = inspect.unwrap(plain(function))
+    text = _code_text(function)
+    with suppress(OSError, TypeError):  # it has no source
+        if inspect.getfile(function) != "<string>":  # for all that `exec` made, 3.13 gives the text of `python -c`
+            text = textwrap.dedent(inspect.getsource(function)).encode("utf-8", "surrogatepass")
     return hashlib.sha256(text).hexdigest()
 
 
