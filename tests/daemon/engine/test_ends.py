@@ -197,18 +197,24 @@ from coterie import current_context, task, workflow
 @task
 async def blocks():
     if current_context().attempt == 1:
-        os.kill(os.getpid(), signal.SIGINT)
-        time.sleep(3600)
+        try:
+            os.kill(os.getpid(), signal.SIGINT)
+            time.sleep(3600)
+        except BaseException:
+            if sys.argv[1] == "raises":
+                raise
+            return "half of it"
     return "second try"
 
 print(workflow(id="w")(lambda: blocks()).options(store="w.db", key="k")())
 """
 
 
-def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path) -> None:
+@pytest.mark.parametrize("then", ["raises", "returns"])
+def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path, then: str) -> None:
     def run() -> subprocess.CompletedProcess[str]:
         as_in_a_terminal = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
-        command = [sys.executable, "-c", as_in_a_terminal + INTERRUPTED]
+        command = [sys.executable, "-c", as_in_a_terminal + INTERRUPTED, then]
         return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path, check=False)
 
     ended = run()

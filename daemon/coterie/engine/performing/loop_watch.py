@@ -191,11 +191,16 @@ def steps_hear_ctrl_c() -> Generator[None]:
     def interrupt(number: int, frame: FrameType | None) -> None:
         asyncios(number, frame)
         if any(watch.runs_step(frame) for watch in _HERE.loops.copy()):
+            scope.cancel()  # so that what the step makes of it does not count as its end
             raise anyio.get_cancelled_exc_class()
 
+    scope = anyio.CancelScope()
     signal.signal(signal.SIGINT, interrupt)
     try:
-        yield
+        with scope:
+            yield
+        if scope.cancelled_caught:
+            raise KeyboardInterrupt
     finally:
         if signal.getsignal(signal.SIGINT) is interrupt:
             signal.signal(signal.SIGINT, asyncios)
