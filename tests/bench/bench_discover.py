@@ -11,10 +11,10 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main, percentile
-from coterie.github.api import GitHubApi, http_client
-from coterie.github.hosts import read_host
-from coterie.github.scanning import Scanner
-from coterie.github.tokens import Token
+from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.hosts import read_host
+from coterie.forge.scanning import Scanner
+from coterie.forge.tokens import Token
 from support.github_double.double import GitHubDouble
 from support.github_double.server import served
 

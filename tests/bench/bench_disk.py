@@ -14,8 +14,8 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main
 from coterie.ports.blobs import KeptBlob
+from coterie.source.tree import pack_for_run
 from coterie.store.blobs import KeptBlobs
-from coterie.system.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 
 ROOT: Final = Path(__file__).resolve().parents[2]

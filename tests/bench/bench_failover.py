@@ -19,8 +19,8 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
-from coterie.app.testnet.processes import process_of, start_daemon
-from coterie.app.testnet.state import PeerState, TestnetState
+from coterie.admin.testnet.processes import process_of, start_daemon
+from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie_protocols.errors import UserError
 from coterie_protocols.presence.announcer import LEASE_SIGNS
 from coterie_protocols.scheduling.leases import OBSERVER_PATIENCE

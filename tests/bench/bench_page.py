@@ -17,7 +17,7 @@ from bench.bench_catchup import store_events, write_history
 from bench.bench_idle import watch
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
-from coterie.app.testnet.processes import start_daemon, stop_daemons
+from coterie.admin.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
 from coterie.dashboard.files import PageFiles
 from coterie.system.wall_clock import unix_ms

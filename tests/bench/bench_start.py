@@ -19,7 +19,7 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import Stamp, client_of, stop_and_read_stamps, submit, timed_testnet, wait_ended, wait_until
-from coterie.app.testnet.state import TestnetState
+from coterie.admin.testnet.state import TestnetState
 
 SUBMISSIONS = {Effort.QUICK: 15, Effort.NORMAL: 100, Effort.LONG: 300}
 PEERS = 3

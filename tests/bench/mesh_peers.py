@@ -22,11 +22,11 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from coterie.app.event_loop import BootClock
+from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.settings import NetworkSettings
 from coterie.peer.copies import Copies
 from coterie.peer.peer import Peer, PeerSettings
-from coterie.service.triggers.launcher import WorkflowLauncher
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.encoding import Cid

@@ -15,9 +15,9 @@ from unittest.mock import patch
 
 import psutil
 
-from coterie.app.testnet import running
-from coterie.app.testnet.processes import last_lines, stop_daemons
-from coterie.app.testnet.state import CONFIG_FILE, PeerState, TestnetState
+from coterie.admin.testnet import running
+from coterie.admin.testnet.processes import last_lines, stop_daemons
+from coterie.admin.testnet.state import CONFIG_FILE, PeerState, TestnetState
 from coterie.client.calls.client import Client, Document
 
 LOOK_S: Final = 0.002
@@ -118,7 +118,7 @@ def config_of(state: TestnetState) -> Path:
 
 
 def _start_timed_daemon(peer: PeerState, config: Path) -> PeerState:
-    """Replaces `coterie.app.testnet.processes.start_daemon`, and starts another program."""
+    """Replaces `coterie.admin.testnet.processes.start_daemon`, and starts another program."""
     arguments = [sys.executable, str(_TIMED_DAEMON), "up", "--data-dir", peer.dir, "--socket", peer.socket]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
     with peer.log.open("ab") as log:

@@ -15,8 +15,8 @@ import click
 import yaml
 
 import coterie
+from coterie.api.routes.application import create_app
 from coterie.cli.main import coterie as program
-from coterie.control.routes import create_app
 
 SETTINGS = Path(__file__).resolve().parents[2] / "config/coterie.yaml"
 CORE = {

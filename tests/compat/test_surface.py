@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from compat.surface import surface
-from coterie.control.routes import create_app
+from coterie.api.routes.application import create_app
 
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.txt"))
 

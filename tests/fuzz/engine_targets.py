@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from coterie.control.execution_quick import body_of_submission, missing_bytes
+from coterie.api.execution_quick import body_of_submission, missing_bytes
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.performing.plans import checked_plan
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_bytes

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.installing.place import ACCOUNT, MACHINE
+from coterie.admin.install.place import ACCOUNT, MACHINE
 
 ROOT = Path(__file__).resolve().parents[2]
 RECIPE = ROOT / ".ci" / "package"

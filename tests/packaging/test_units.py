@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.admin.install.place import ACCOUNT
 from coterie.app.founding import FOUNDING_FILE
-from coterie.app.installing.place import ACCOUNT
 
-UNITS = files("coterie.app.installing") / "units"
+UNITS = files("coterie.admin.install") / "units"
 EXPOSURE_MAX = 3.7  # "OK"; 0.7 of it are the namespaces that jobs need for walls of their own
 CALLS_OF_WALLS = {"capset", "mount", "unshare", "pivot_root", "landlock_create_ruleset", "landlock_restrict_self"}
 CALLS_OF_STEPS = {"ptrace", "perf_event_open", "chown", "execve", "io_uring_setup", "setresuid"}

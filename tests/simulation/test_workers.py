@@ -8,9 +8,9 @@ from typing import Final
 import pytest
 import trio
 
+from coterie.cluster.singleton_tasks import SharedDuties
 from coterie.peer.peer import Peer
 from coterie.peer.worker_tasks import INPUT
-from coterie.service.duties import SharedDuties
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.scheduling.workers import TASK_EVENT, worker_task
 from coterie_protocols.stimuli import TaskResult

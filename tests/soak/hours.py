@@ -21,8 +21,8 @@ if __name__ == "__main__":
 
 from bench.figures import leave
 from bench.testnets import client_of, config_of, testnet
-from coterie.app.testnet.processes import process_of, start_daemon
-from coterie.app.testnet.state import PeerState, TestnetState
+from coterie.admin.testnet.processes import process_of, start_daemon
+from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie.client.calls.client import Client
 from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError

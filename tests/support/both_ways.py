@@ -8,20 +8,20 @@ from pathlib import Path
 
 import trio
 
-from coterie.app.standalone.kept_run import LOGS, KeptJob, KeptRun
-from coterie.app.standalone.performing import perform
-from coterie.app.standalone.preparation import prepare
-from coterie.app.standalone.request import RunRequest
-from coterie.cli.run_show import SilentShow
+from coterie.cli.render.run_reporter import SilentShow
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.submitting import Submitter
+from coterie.cluster.secrets.value_store import KeptValues
+from coterie.local.kept_run import LOGS, KeptJob, KeptRun
+from coterie.local.performing import perform
+from coterie.local.preparation import prepare
+from coterie.local.request import RunRequest
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.isolation.isolation import IsolationSettings
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
 from coterie.runner.runs.workflow_instance import NAME_SEPARATOR
-from coterie.service.requests import SubmitRequest
-from coterie.service.runs.submitting import Submitter
-from coterie.service.values.value_store import KeptValues
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.store.blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId

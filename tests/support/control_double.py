@@ -9,21 +9,16 @@ from pathlib import Path
 
 import trio
 
-from coterie.control.network_routes import Reporting, Searching
-from coterie.control.server import serve
-from coterie.control.services import Services
-from coterie.control.socket_file import control_socket
-from coterie.dashboard.dashboard import Dashboard
-from coterie.network.own_addresses import OwnAddress
-from coterie.network.report import ConnectionsReport, NetworkReport
-from coterie.peer.changes import Changes
-from coterie.service.disk.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
-from coterie.service.requests import RerunRequest, SubmitRequest
-from coterie.service.runs.steps import without_summaries
-from coterie.service.served_jobs import ServedJobs
-from coterie.service.shared_blobs import SharedBlobs
-from coterie.service.triggers.views import Triggers
-from coterie.service.views import (
+from coterie.api.routes.network import Reporting, Searching
+from coterie.api.server import serve
+from coterie.api.services import Services
+from coterie.api.socket_file import control_socket
+from coterie.cluster.audit_log import ServedJobs
+from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.runs.steps import without_summaries
+from coterie.cluster.shared_blobs import SharedBlobs
+from coterie.cluster.triggers.views import Triggers
+from coterie.cluster.views import (
     ArtifactView,
     ClockView,
     EnvironmentView,
@@ -39,6 +34,11 @@ from coterie.service.views import (
     ValueView,
     VerifyView,
 )
+from coterie.dashboard.dashboard import Dashboard
+from coterie.network.own_addresses import OwnAddress
+from coterie.network.report import ConnectionsReport, NetworkReport
+from coterie.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
+from coterie.system.changes import Changes
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater
 from coterie_protocols.formats.unixfs import cid_of_file
 from support.membership_double import MembershipDouble

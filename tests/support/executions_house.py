@@ -10,14 +10,14 @@ from typing import Any
 
 import trio
 
-from coterie.control.server import serve
-from coterie.control.services import Services
-from coterie.control.socket_file import control_socket
+from coterie.api.server import serve
+from coterie.api.services import Services
+from coterie.api.socket_file import control_socket
+from coterie.cluster.triggers.views import Triggers
 from coterie.dashboard.dashboard import Dashboard
 from coterie.engine.performing.state import Observer
-from coterie.service.executions.service import Executions, ExecutionsSettings, ExecutionSubmission
-from coterie.service.executions.views import ExecutionView
-from coterie.service.triggers.views import Triggers
+from coterie.engine.service.service import Executions, ExecutionsSettings, ExecutionSubmission
+from coterie.engine.service.views import ExecutionView
 from coterie.store.blobs.file_blobs import FileBlobs
 from support.control_double import DaemonDouble, NetworkDouble
 from support.overview_double import OverviewDouble

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from coterie.service.duties import Duty
+from coterie.cluster.singleton_tasks import Duty
 
 
 @dataclass(slots=True)

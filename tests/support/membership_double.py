@@ -2,7 +2,7 @@
 
 import threading
 
-from coterie.service.members.views import (
+from coterie.cluster.members.views import (
     DrainView,
     HeirView,
     HeldTaskView,

@@ -1,6 +1,12 @@
 """Notifications that are made of lists, for tests of the commands."""
 
-from coterie.service.notifying.views import AnswerView, NotificationsView, NotificationTestView, PingView, TargetView
+from coterie.monitoring.notifications.views import (
+    AnswerView,
+    NotificationsView,
+    NotificationTestView,
+    PingView,
+    TargetView,
+)
 
 PEER = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
 

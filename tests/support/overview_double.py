@@ -3,11 +3,11 @@
 from collections import Counter
 from itertools import islice
 
-from coterie.service.interface import Daemon
-from coterie.service.overview.log_pages import LogPages
-from coterie.service.overview.run_index import RunFilter
-from coterie.service.overview.run_rows import waiting_jobs
-from coterie.service.overview.views import (
+from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.log_pages import LogPages
+from coterie.cluster.overview.run_index import RunFilter
+from coterie.cluster.overview.run_rows import waiting_jobs
+from coterie.cluster.overview.views import (
     ExplainView,
     FailureView,
     JobRow,
@@ -16,7 +16,7 @@ from coterie.service.overview.views import (
     RunRowsView,
     WaitingView,
 )
-from coterie.service.views import JobView, RunView
+from coterie.cluster.views import JobView, RunView
 
 
 class OverviewDouble:

@@ -10,11 +10,11 @@ import psutil
 import trio
 
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.runner.isolation.job_processes import Grace
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
 from coterie.runner.runner import LocalRunner
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.source.tree import pack_source
 from coterie.store.blobs import FileBlobs
-from coterie.system.source.tree import pack_source
 from coterie_protocols.clock.ops import Placement, RunId, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import trio
 
+from coterie.cluster.daemon_service import Service
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.submitting import Submitter
+from coterie.cluster.secrets.value_store import KeptValues
+from coterie.cluster.views import RunView
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.output.logs import FileLogs
-from coterie.service.requests import SubmitRequest
-from coterie.service.runs.submitting import Submitter
-from coterie.service.service import Service
-from coterie.service.values.value_store import KeptValues
-from coterie.service.views import RunView
 from coterie.store.blobs import KeptBlobs
 from coterie.system.wall_clock import unix_ms
 from protocols.building import Pen, key

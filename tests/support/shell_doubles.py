@@ -9,12 +9,12 @@ from typing import cast
 import trio
 import trio.testing
 
+from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.peer.copies import Copies
 from coterie.peer.peer import Peer, PeerSettings
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Unreachable
 from coterie.ports.tasks import ArtifactStore, Logs, LogWriter, Runner
-from coterie.service.triggers.launcher import WorkflowLauncher
 from coterie_protocols.clock.event import Event
 from coterie_protocols.effects import Aliases, StartTask
 from coterie_protocols.encoding import Cid, cid_of_blob

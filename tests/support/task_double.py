@@ -4,8 +4,8 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from coterie.service.tasks.tasks import NotTheWorkers
-from coterie.service.tasks.views import NextRequest, TaskRequest, TaskView
+from coterie.cluster.tasks.tasks import NotTheWorkers
+from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
 from coterie_protocols.errors import NotFound
 
 TASK = "vll3x6llac3h3sazvoqk3tyleb"

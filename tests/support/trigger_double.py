@@ -3,7 +3,8 @@
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.service.discovery.views import (
+from coterie.cluster.requests import RegisterRequest, TriggerRequest
+from coterie.cluster.triggers.polling_views import (
     DiscoveryView,
     DueView,
     LimitView,
@@ -11,8 +12,7 @@ from coterie.service.discovery.views import (
     OwnerView,
     WebhookView,
 )
-from coterie.service.requests import RegisterRequest, TriggerRequest
-from coterie.service.triggers.views import (
+from coterie.cluster.triggers.views import (
     InputsView,
     InputView,
     OutcomeView,

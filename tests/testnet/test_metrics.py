@@ -12,7 +12,7 @@ import httpx
 import pytest
 import yaml
 
-from coterie.service.metrics_port import TOKEN_FILE
+from coterie.monitoring.metrics_server import TOKEN_FILE
 from support.real_daemon import Daemon, found
 
 FOLDER = Path(__file__).resolve().parents[2] / "config/prometheus"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coterie.client.calls.client import Document
-from coterie.service.discovery.webhook import is_signed
+from coterie.forge.sync.webhook import is_signed
 from support.real_daemon import Daemon, Three, until
 
 pytestmark = pytest.mark.daemons

@@ -10,9 +10,9 @@ import psutil
 import pytest
 import yaml
 
-from coterie.app.testnet.processes import process_of, stop_daemons
-from coterie.app.testnet.running import SETTINGS
-from coterie.app.testnet.state import STATE_FILE, create_state, load_state
+from coterie.admin.testnet.processes import process_of, stop_daemons
+from coterie.admin.testnet.running import SETTINGS
+from coterie.admin.testnet.state import STATE_FILE, create_state, load_state
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 from coterie_protocols.errors import NotFound, UserError
 
@@ -84,7 +84,7 @@ def test_a_pid_that_was_given_to_another_process_is_left_alone(tmp_path: Path) -
 
 
 def test_who_does_not_heed_term_is_killed_with_its_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from coterie.app.testnet import processes
+    from coterie.admin.testnet import processes
 
     monkeypatch.setattr(processes, "TERM_TIMEOUT_S", 0.1)
     code = "import signal, subprocess, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); "

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import IO, Final
 
 from coterie.agents.quoting import call, last_that_fit, named, quoted
-from coterie.cli.words import count, short_run
+from coterie.cli.render.formatting import count, short_run
 from coterie.client.calls.client import Client, Document
 from coterie_protocols.errors import NotFound, UserError, names_like
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from coterie.cli.output import say
+from coterie.cli.render.output import say
 from coterie.p2p.commands import chosen_socket
 from coterie_protocols.errors import UserError
 

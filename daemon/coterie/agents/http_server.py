@@ -16,7 +16,7 @@ from hypercorn.config import Config
 from hypercorn.trio import serve
 from mcp.server.mcpserver import MCPServer
 
-from coterie.cli.output import say
+from coterie.cli.render.output import say
 from coterie.system.given_file import read_given
 from coterie_protocols.errors import UserError
 

@@ -5,10 +5,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from coterie.agents.quoting import call, last_that_fit, named, quoted
-from coterie.cli.log_blocks import blocks_of
-from coterie.cli.log_text import readable
-from coterie.cli.targets import find_job
-from coterie.cli.words import short_run
+from coterie.cli.render.formatting import short_run
+from coterie.cli.render.log_blocks import blocks_of
+from coterie.cli.render.log_text import readable
+from coterie.cli.workflow.targets import find_job
 from coterie.client.calls.client import Client, Document
 from coterie_protocols.errors import NotFound
 

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from coterie.cli.terminal_text import one_line
+from coterie.cli.render.terminal_text import one_line
 
 BAR: Final = "| "
 LINE_CHARS_MAX: Final = 500

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from coterie.agents.quoting import call, named, quoted, quoted_text
-from coterie.cli.failed_steps import FailedStep, failures_of
-from coterie.cli.words import age, ago, count, duration, peer_names, ran_for, seconds_between, short_run
-from coterie.cli.workflow_status import rerun_command
+from coterie.cli.render.failed_steps import FailedStep, failures_of
+from coterie.cli.render.formatting import age, ago, count, duration, peer_names, ran_for, seconds_between, short_run
+from coterie.cli.workflow.status import rerun_command
 from coterie.client.calls.client import Client, Document
 
 JOBS_SHOWN: Final = 20

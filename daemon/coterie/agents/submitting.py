@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from coterie.cli.options import WorkflowPath, is_engine_workflow
-from coterie.cli.submission import submit_file
+from coterie.cli.workflow.submission import submit_file
 from coterie.client.calls.client import Client, Document
 from coterie.client.client import Client as Handles
 from coterie.p2p.runs import input_text

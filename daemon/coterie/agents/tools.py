@@ -15,9 +15,9 @@ from coterie.agents.log_reading import log_part
 from coterie.agents.quoting import call, named, quoted_text
 from coterie.agents.reports import ENDED, coterie_report, run_line, run_report, waits_for_people
 from coterie.agents.submitting import Value, submit_workflow
-from coterie.cli.targets import find_run_with, find_target, is_execution
-from coterie.cli.words import short_run
-from coterie.cli.workflow_explain import explain_run as explain_jobs
+from coterie.cli.render.formatting import short_run
+from coterie.cli.workflow.explain import explain_run as explain_jobs
+from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
 from coterie.client.calls.client import Client, Document, find_client
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.workers import TASK_EVENT

@@ -11,6 +11,8 @@ from importlib.metadata import version
 import structlog
 import trio
 
+from coterie.api.server import serve as serve_control
+from coterie.api.socket_file import control_socket
 from coterie.app.data_directory import instance_lock
 from coterie.app.ended_membership import note_removal, removal_of
 from coterie.app.event_loop import BootClock, LoopWatch, stop_on_signal
@@ -22,22 +24,20 @@ from coterie.app.peer_settings import as_joined, network_settings, remember_port
 from coterie.app.runner_settings import isolation_view, runner_settings
 from coterie.app.service_notify import ServiceNotify
 from coterie.app.services import assemble_services
-from coterie.control.server import serve as serve_control
-from coterie.control.socket_file import control_socket
+from coterie.cluster.audit_log import ServedJobs
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.identity_file import load_or_create_identity
 from coterie.peer.peer import Peer
 from coterie.peer.serving import logs_in, server_of
 from coterie.runner.inside.runner_program import labels_in
 from coterie.runner.runner import LocalRunner
-from coterie.service.served_jobs import ServedJobs
+from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.settings.settings import Settings
 from coterie.store.blobs.block_files import BlockFiles, BlockIndex
 from coterie.store.blobs.kept_blobs import KeptBlobs
 from coterie.store.sqlite import SqliteStore
 from coterie.system.blame import user_error_in
 from coterie.system.disk import note_version
-from coterie.system.processes.client import STEP_NICENESS
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL

@@ -12,11 +12,11 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.api.server import serve_without_daemon
+from coterie.api.socket_file import control_socket
 from coterie.app.data_directory import Founding, founding_of, write_founding
 from coterie.app.event_loop import ending_signals, stop_at_first
 from coterie.app.service_notify import ServiceNotify
-from coterie.control.server import serve_without_daemon
-from coterie.control.socket_file import control_socket
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.bootstrap.methods import peer_of
 from coterie.network.connections.peer_book import NoPeerStore

@@ -13,6 +13,11 @@ from coterie.app.founding import Founding
 from coterie.app.letting_in import note_inviters
 from coterie.app.peer_settings import engine_settings, remembered_days, replica_settings
 from coterie.app.snapshot_file import SnapshotFile
+from coterie.cluster.triggers.launcher import WorkflowLauncher
+from coterie.cluster.views import IsolationView
+from coterie.engine.service.prometheus import EngineMetrics
+from coterie.engine.service.service import Executions
+from coterie.engine.service.tracing import Tracing, open_tracing
 from coterie.peer.checks.signature_checks import SignatureChecks
 from coterie.peer.disk_quotas import DiskQuotas
 from coterie.peer.named_submitters import NamedSubmitters
@@ -21,11 +26,6 @@ from coterie.peer.task_log import ExecutionLog
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
-from coterie.service.executions.prometheus import EngineMetrics
-from coterie.service.executions.service import Executions
-from coterie.service.executions.tracing import Tracing, open_tracing
-from coterie.service.triggers.launcher import WorkflowLauncher
-from coterie.service.views import IsolationView
 from coterie.settings.settings import Settings
 from coterie.store.blobs.kept_blobs import KeptBlobs
 from coterie.store.sqlite import SqliteStore

@@ -6,12 +6,12 @@ from typing import Final
 import structlog
 
 from coterie.app.founding import Founding
+from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
 from coterie.network.addresses import listenable, require_free
 from coterie.network.settings import NetworkSettings
+from coterie.retention.inventory import FOUND_RUNS_NOTE, GO, STAY
 from coterie.runner.jobs.job_runner import passed_environment
-from coterie.service.disk.inventory import FOUND_RUNS_NOTE, GO, STAY
-from coterie.service.executions.service import ExecutionsSettings
 from coterie.settings.settings import SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
 from coterie.store.sqlite import SqliteStore

@@ -7,20 +7,20 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.views import IsolationView
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.inside.runner_program import kinds_in
-from coterie.runner.isolation.isolation import Isolation, IsolationSettings, Limits, confinement_for
-from coterie.runner.isolation.isolation_trial import find_isolation
-from coterie.runner.isolation.job_processes import Grace
-from coterie.runner.isolation.supervisors import Supervisors
-from coterie.runner.isolation.toolchains import found_toolchains, user_homes
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.service.views import IsolationView
+from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, Limits, confinement_for
+from coterie.sandbox.isolation.isolation_trial import find_isolation
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.toolchains import found_toolchains, user_homes
+from coterie.sandbox.processes.tracking import tracking_prefix
 from coterie.settings.job_defaults import job_disk
 from coterie.settings.settings import Settings
-from coterie.system.processes.tracking import tracking_prefix
 from coterie_protocols.errors import UserError
 
 INTERRUPT_SHARE: Final = 0.75

@@ -7,44 +7,44 @@ from shutil import disk_usage
 
 import trio
 
+from coterie.api.services import Services
 from coterie.app.parts import Parts
 from coterie.app.runner_settings import runner_settings
-from coterie.control.services import Services
+from coterie.cluster.audit_log import ServedJobs
+from coterie.cluster.daemon_service import Service
+from coterie.cluster.members.membership import Membership
+from coterie.cluster.members.older_releases import OlderReleases
+from coterie.cluster.members.sealing_anew import SealingAnew
+from coterie.cluster.overview.overview import Overview
+from coterie.cluster.runs.submitting import Submitter
+from coterie.cluster.secrets.value_store import KeptValues
+from coterie.cluster.shared_blobs import SharedBlobs
+from coterie.cluster.singleton_tasks import SharedDuties
+from coterie.cluster.tasks.tasks import Tasks
+from coterie.cluster.triggers.registered import RegisteredWorkflows
+from coterie.cluster.triggers.views import Triggers
+from coterie.cluster.view_building import name_of
 from coterie.dashboard.dashboard import Dashboard
-from coterie.github.app_key import read_app_key
+from coterie.forge.app_key import read_app_key
+from coterie.forge.reporting.reporter import CommitReporting, ReportingSettings
+from coterie.forge.repositories.watch_list import WatchList
+from coterie.forge.repositories.watching import WatchedRepositories
+from coterie.forge.runners.runner_queues import RunnerQueues
+from coterie.forge.sync.discovery import Discovery, DiscoverySettings
+from coterie.forge.sync.listing import Listing
+from coterie.forge.sync.mirrors import Mirrors
+from coterie.monitoring.alert_metrics import CoterieMetrics, DiskMetrics
+from coterie.monitoring.metrics_server import MetricsPort, read_token
+from coterie.monitoring.notifications.explaining import Explainer
+from coterie.monitoring.notifications.notifications import Notifications
+from coterie.monitoring.pings.pings import Pings
 from coterie.network.adapter import Libp2pNetwork
 from coterie.peer.copies import Copies
 from coterie.peer.metrics import ReachMetrics
-from coterie.service.coterie_metrics import CoterieMetrics, DiskMetrics
-from coterie.service.discovery.discovery import Discovery, DiscoverySettings
-from coterie.service.discovery.listing import Listing
-from coterie.service.discovery.mirrors import Mirrors
-from coterie.service.disk.choosing import Limits
-from coterie.service.disk.disk import Disk
-from coterie.service.disk.inventory import Inventory
-from coterie.service.disk.tidying import Tidying
-from coterie.service.duties import SharedDuties
-from coterie.service.github_runners.runner_queues import RunnerQueues
-from coterie.service.members.membership import Membership
-from coterie.service.members.older_releases import OlderReleases
-from coterie.service.members.sealing_anew import SealingAnew
-from coterie.service.metrics_port import MetricsPort, read_token
-from coterie.service.notifying.explaining import Explainer
-from coterie.service.notifying.notifications import Notifications
-from coterie.service.overview.overview import Overview
-from coterie.service.pinging.pings import Pings
-from coterie.service.reporting.reporter import CommitReporting, ReportingSettings
-from coterie.service.repositories.watch_list import WatchList
-from coterie.service.repositories.watching import WatchedRepositories
-from coterie.service.runs.submitting import Submitter
-from coterie.service.served_jobs import ServedJobs
-from coterie.service.service import Service
-from coterie.service.shared_blobs import SharedBlobs
-from coterie.service.tasks.tasks import Tasks
-from coterie.service.triggers.registered import RegisteredWorkflows
-from coterie.service.triggers.views import Triggers
-from coterie.service.values.value_store import KeptValues
-from coterie.service.view_building import name_of
+from coterie.retention.choosing import Limits
+from coterie.retention.disk import Disk
+from coterie.retention.inventory import Inventory
+from coterie.retention.tidying import Tidying
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from coterie.cli.workflow import COMMANDS as OF_WORKFLOW
+from coterie.cli.workflow.group import COMMANDS as OF_WORKFLOW
 
 ALIASES: Final[Mapping[str, str]] = {
     **{name: f"workflow {name}" for commands in OF_WORKFLOW.values() for name in commands},

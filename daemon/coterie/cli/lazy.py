@@ -127,7 +127,7 @@ class RootGroup(LazyGroup):
     def lines(self) -> Iterable[tuple[str, str]]:
         """The short words too, each with what its command does."""
         from coterie.cli.command_aliases import ALIASES
-        from coterie.cli.workflow import COMMANDS
+        from coterie.cli.workflow.group import COMMANDS
 
         told = dict(super().lines())
         told |= {f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()}

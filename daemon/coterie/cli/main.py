@@ -10,8 +10,8 @@ from typing import NoReturn, cast
 import click
 
 from coterie.cli.lazy import RootGroup
-from coterie.cli.output import print_error
-from coterie.cli.terminal_text import take_all_text
+from coterie.cli.render.output import print_error
+from coterie.cli.render.terminal_text import take_all_text
 from coterie_protocols.errors import UserError
 
 EXIT_INTERRUPTED = 130
@@ -22,65 +22,77 @@ GARBAGE_COLLECTED_AT = 100_000
 
 COMMANDS = {
     "Workflows": {
-        "workflow": ("coterie.cli.workflow:workflow", "Run workflows here or on the coterie, and look at their runs."),
-        "act": ("coterie.cli.act:act", "Run the workflows that EVENT starts, with the options of act."),
-        "task": ("coterie.cli.task:task", "Submit tasks for programs of your own, and take them on any machine."),
-        "secret": ("coterie.cli.values:secret", "Set, list and remove the secrets of runs."),
+        "workflow": (
+            "coterie.cli.workflow.group:workflow",
+            "Run workflows here or on the coterie, and look at their runs.",
+        ),
+        "act": ("coterie.cli.act.command:act", "Run the workflows that EVENT starts, with the options of act."),
+        "task": (
+            "coterie.cli.cluster.task:task",
+            "Submit tasks for programs of your own, and take them on any machine.",
+        ),
+        "secret": ("coterie.cli.cluster.secrets:secret", "Set, list and remove the secrets of runs."),
         "variable": (
-            "coterie.cli.values:variable",
+            "coterie.cli.cluster.secrets:variable",
             "Set, list and remove variables: the `vars` context of runs.",
         ),
         "environment": (
-            "coterie.cli.environment:environment",
+            "coterie.cli.cluster.environment:environment",
             "Set which branches may use an `environment`, and who approves its jobs.",
         ),
-        "blob": ("coterie.cli.blob:blob", "Get and add files by their CIDs."),
+        "blob": ("coterie.cli.cluster.blob:blob", "Get and add files by their CIDs."),
         "repository": (
-            "coterie.cli.repository:repository",
+            "coterie.cli.forge.repository:repository",
             "Watch git directories, and run the workflows of each pushed commit.",
         ),
         "github": (
-            "coterie.cli.github:github",
+            "coterie.cli.forge.group:github",
             "Run tagged workflows of repositories on GitHub, Gitea and Forgejo.",
         ),
         "mcp": ("coterie.agents.command:mcp", "Let an agent run workflows and read their results."),
     },
     "This machine and its coterie": {
-        "init": ("coterie.cli.init:init", "Make this machine's key and found a coterie."),
-        "join": ("coterie.cli.init:join", "Join a coterie with a token from `coterie invite`."),
-        "up": ("coterie.cli.up:up", "Run the daemon in the foreground."),
-        "down": ("coterie.cli.up:down", "Stop the daemon cleanly."),
-        "status": ("coterie.cli.status:status", "Show this daemon on one screen."),
-        "top": ("coterie.cli.top:top", "Show the machines, what runs and what waits, live."),
+        "init": ("coterie.cli.cluster.init:init", "Make this machine's key and found a coterie."),
+        "join": ("coterie.cli.cluster.init:join", "Join a coterie with a token from `coterie invite`."),
+        "up": ("coterie.cli.admin.up:up", "Run the daemon in the foreground."),
+        "down": ("coterie.cli.admin.up:down", "Stop the daemon cleanly."),
+        "status": ("coterie.cli.cluster.status:status", "Show this daemon on one screen."),
+        "top": ("coterie.cli.cluster.top:top", "Show the machines, what runs and what waits, live."),
         "dashboard": (
-            "coterie.cli.dashboard:dashboard",
+            "coterie.cli.cluster.dashboard:dashboard",
             "Open a page with what runs where, what failed and on which line, and why jobs wait.",
         ),
-        "invite": ("coterie.cli.peer:invite", "Print a token with which another machine can join."),
-        "peer": ("coterie.cli.peer:peer", "List the members of the coterie, remove them, and change their roles."),
-        "recovery": ("coterie.cli.peer:recovery", "Make a key for the day when all admins are lost."),
-        "leave": ("coterie.cli.membership:leave", "Leave the coterie with this machine."),
-        "disk": ("coterie.cli.disk:disk", "Show who takes how much of this machine's disk, and make room."),
-        "policy": ("coterie.cli.policy:policy", "Check which jobs this machine allows, and show whose jobs it ran."),
-        "notify": ("coterie.cli.notify:notify", "Show who hears when workflows fail, and send a test message."),
-        "service": ("coterie.cli.service:service", "Install the daemon as a systemd service, or remove it."),
-        "config": ("coterie.cli.config:config", "Print every setting with its default."),
-        "backup": ("coterie.cli.backup:backup", "Write this machine's key, clock and files to an archive."),
-        "restore": ("coterie.cli.backup:restore", "Restore this machine from an archive of `coterie backup`."),
+        "invite": ("coterie.cli.cluster.peer:invite", "Print a token with which another machine can join."),
+        "peer": (
+            "coterie.cli.cluster.peer:peer",
+            "List the members of the coterie, remove them, and change their roles.",
+        ),
+        "recovery": ("coterie.cli.cluster.peer:recovery", "Make a key for the day when all admins are lost."),
+        "leave": ("coterie.cli.cluster.membership:leave", "Leave the coterie with this machine."),
+        "disk": ("coterie.cli.admin.disk:disk", "Show who takes how much of this machine's disk, and make room."),
+        "policy": (
+            "coterie.cli.admin.policy:policy",
+            "Check which jobs this machine allows, and show whose jobs it ran.",
+        ),
+        "notify": ("coterie.cli.admin.notify:notify", "Show who hears when workflows fail, and send a test message."),
+        "service": ("coterie.cli.admin.service:service", "Install the daemon as a systemd service, or remove it."),
+        "config": ("coterie.cli.admin.config:config", "Print every setting with its default."),
+        "backup": ("coterie.cli.admin.backup:backup", "Write this machine's key, clock and files to an archive."),
+        "restore": ("coterie.cli.admin.backup:restore", "Restore this machine from an archive of `coterie backup`."),
     },
     "Diagnosis and trials": {
-        "network": ("coterie.cli.network:network", "Show whether other machines can reach this one."),
+        "network": ("coterie.cli.cluster.network:network", "Show whether other machines can reach this one."),
         "bootstrap": (
-            "coterie.cli.network:bootstrap",
+            "coterie.cli.cluster.network:bootstrap",
             "Look for other members now, or show earlier attempts.",
         ),
-        "doctor": ("coterie.cli.doctor:doctor", "Check this machine: settings, data, disk, daemon, tools."),
-        "testnet": ("coterie.cli.testnet:testnet", "Run several daemons on this machine, to try things out."),
+        "doctor": ("coterie.cli.admin.doctor:doctor", "Check this machine: settings, data, disk, daemon, tools."),
+        "testnet": ("coterie.cli.admin.testnet:testnet", "Run several daemons on this machine, to try things out."),
         "clock": (
-            "coterie.cli.clock:clock",
+            "coterie.cli.cluster.clock:clock",
             "Show the Merkle clock of this peer: heads, frontier, digest, number of events.",
         ),
-        "store": ("coterie.cli.clock:store", "Check the events that this machine stores."),
+        "store": ("coterie.cli.cluster.clock:store", "Check the events that this machine stores."),
         "completion": (
             "coterie.cli.main:completion",
             "Print a script that completes commands, options and run ids.",

@@ -89,8 +89,8 @@ def client_of(socket: Path | None) -> "Client":
 @cache
 def _warn(text: str) -> None:
     """Passes on a warning of the daemon, once."""
-    from coterie.cli.output import say
-    from coterie.cli.terminal_text import one_line
+    from coterie.cli.render.output import say
+    from coterie.cli.render.terminal_text import one_line
 
     say(f"warning: {one_line(text)}")
 
@@ -125,7 +125,7 @@ def optional_run(command: Command) -> Command:
 
 
 def _complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    from coterie.cli.local_runs import local_runs
+    from coterie.cli.local.local_runs import local_runs
     from coterie.client.calls.client import find_client
 
     client = find_client(context.find_root().params.get("socket"))

@@ -64,7 +64,7 @@ def prepare(what: object, root: Path | None = None) -> PreparedWorkflow:
 def prepare_file(path: Path, root: Path | None = None) -> PreparedWorkflow:
     """Prepares a `coterie: 1` file. Raises InvalidWorkflow with file, line and column of every problem."""
     from coterie.engine.files.reader import read_workflow_file
-    from coterie.system.git.git_command import source_root
+    from coterie.source.git.git_command import source_root
     from coterie.system.given_file import is_engine_file
 
     top = root or source_root(path)
@@ -163,7 +163,7 @@ def root_of(functions: Iterable[Callable[..., Any]]) -> Path:
     That is the git work tree, where their modules lie at its top or in its src/, else the folder that Python imports
     them from. Without functions it is the tree around the script, or around the working directory.
     """
-    from coterie.system.git.git_command import source_root
+    from coterie.source.git.git_command import source_root
 
     folders = {folder for function in functions if (folder := _import_folder(function)) is not None}
     if len(folders) > 1:
@@ -212,7 +212,7 @@ def upload_tree(client: Client, root: Path, tell: Callable[[str], None] = _warn,
     `workflow` is the text of the file that it is for, which may ask for more of git's history than the newest commit.
     `tell` hears what was left out. Raises UserError where it is too large, or no tree of its own.
     """
-    from coterie.system.source.tree import pack_for_run, pack_source
+    from coterie.source.tree import pack_for_run, pack_source
 
     if root in (Path("/"), home_dir()):
         raise UserError(f"the source tree would be all of {root}", "put the workflow into a folder of its own")

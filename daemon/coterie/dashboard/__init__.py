@@ -1,4 +1,4 @@
 """The page of `coterie dashboard`: its port on loopback, who may use it, and the files that a browser loads.
 
-What the page shows comes from the routes of `coterie.control`; nothing here knows what a run is.
+What the page shows comes from the routes of `coterie.api`; nothing here knows what a run is.
 """

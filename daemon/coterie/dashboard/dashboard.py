@@ -9,9 +9,9 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.control.connections import Connection, HttpServer
-from coterie.control.dashboard_routes import DashboardView
-from coterie.control.guard import Application
+from coterie.api.connections import Connection, HttpServer
+from coterie.api.guard import Application
+from coterie.api.routes.dashboard import DashboardView
 from coterie.dashboard.files import PageFiles
 from coterie.dashboard.guard import LET_IN, PageGuard
 from coterie.dashboard.pages import pages_app

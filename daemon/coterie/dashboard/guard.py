@@ -14,8 +14,8 @@ from urllib.parse import parse_qs
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.requests import cookie_parser
 
-from coterie.control.guard import Application, Message, Receive, Scope, Send, send_problem
-from coterie.control.problems import RequestRefused, problem_of
+from coterie.api.guard import Application, Message, Receive, Scope, Send, send_problem
+from coterie.api.problems import RequestRefused, problem_of
 from coterie.dashboard.sessions import Sessions
 
 API: Final = "/v1/"

@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
 
-from coterie.control.guard import Application, Guard
-from coterie.control.problems import RequestRefused
+from coterie.api.guard import Application, Guard
+from coterie.api.problems import RequestRefused
 from coterie.dashboard.files import ASSETS_PATH, PageFile, PageFiles
 from coterie.dashboard.guard import OPEN_IT, cookie_name, require_session
 from coterie.dashboard.sessions import Sessions

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from coterie.cli.github_runners import RUNNERS_MAX, jobs_of_daemon, print_runner, runner_dir_option, say_runner
+from coterie.cli.forge.runners import RUNNERS_MAX, jobs_of_daemon, print_runner, runner_dir_option, say_runner
 from coterie.cli.options import client_of, json_option
-from coterie.cli.output import print_json, say
+from coterie.cli.render.output import print_json, say
 from coterie.p2p.github_commands import INTERVAL_S_MIN, discovery_service, owner_option, socket_option
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.github.runners.keeper import KeeperReport
+    from coterie.forge.runners.keeper import KeeperReport
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
 
 STOP_S_MAX = 30.0
@@ -55,8 +55,8 @@ def autoscaler(
 
     While tasks for workers wait, they keep up to half of the runners free. `coterie github runners` has more options.
     """
-    from coterie.app.standalone.lending import Telling, lend_here
-    from coterie.github.runners.places import LentRunners
+    from coterie.forge.runners.places import LentRunners
+    from coterie.local.lending import Telling, lend_here
 
     del since_days
     service, client = discovery_service(socket, owner, interval), client_of(socket)

@@ -10,7 +10,7 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import WorkflowPath, daemon_options
-from coterie.cli.output import give, print_fields, print_json, print_table, say
+from coterie.cli.render.output import give, print_fields, print_json, print_table, say
 from coterie_protocols.errors import NotFound, UserError
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import trio
 
-from coterie.github.api import http_client
-from coterie.github.hosts import read_owner
-from coterie.github.limits import FLOOR
-from coterie.github.survey import Survey, Surveyed, own_account
+from coterie.forge.api import http_client
+from coterie.forge.hosts import read_owner
+from coterie.forge.limits import FLOOR
+from coterie.forge.survey import Survey, Surveyed, own_account
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
 from coterie.system.wall_clock import unix_ms
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.output import print_json, say
-from coterie.cli.words import count
+from coterie.cli.render.formatting import count
+from coterie.cli.render.output import print_json, say
 from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, chosen_socket
 
 if TYPE_CHECKING:

@@ -46,7 +46,7 @@ class Runs:
 
         if is_engine_workflow(file):
             return Handles(self._client.path).submit(file, inputs, priority=priority, placement="job").id, ""
-        from coterie.cli.submission import submit_file
+        from coterie.cli.workflow.submission import submit_file
 
         read, _ = parse_workflow_untrusted(workflow_text(file))
         unknown = [] if strict else [name for name in inputs if read is None or name not in read.inputs]

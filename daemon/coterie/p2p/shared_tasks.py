@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from coterie.cli.targets import HTTP_NOT_FOUND
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, Document
 from coterie.client.calls.connection import Refused
 from coterie.p2p.clock import MerkleClock, json_text, plain_text

@@ -7,7 +7,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
-from coterie.service.executions.prometheus import STEP_SECONDS
+from coterie.engine.service.prometheus import STEP_SECONDS
 
 _LABELS: Final = ("step", "workflow")
 

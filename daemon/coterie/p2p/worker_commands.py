@@ -9,7 +9,7 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options
-from coterie.cli.output import give, print_fields, print_json, say
+from coterie.cli.render.output import give, print_fields, print_json, say
 from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, chosen_socket, shown
 from coterie_protocols.errors import NotFound, UserError
 

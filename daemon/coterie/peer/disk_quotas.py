@@ -13,8 +13,8 @@ import structlog
 import trio
 
 from coterie.ports.blobs import Blobs, KeptBlob
+from coterie.sandbox.processes.limits import size_text
 from coterie.system.disk import DiskFailed
-from coterie.system.processes.limits import size_text
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId

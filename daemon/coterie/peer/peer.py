@@ -14,7 +14,6 @@ from typing import Final, assert_never
 import structlog
 import trio
 
-from coterie.peer.changes import Changes
 from coterie.peer.copies import Copies
 from coterie.peer.event_streams import EventStreams
 from coterie.peer.history import History
@@ -28,6 +27,7 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.events import Checks, Store
 from coterie.ports.network import Network
 from coterie.ports.tasks import Launcher, Logs, Runner
+from coterie.system.changes import Changes
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
 from coterie_protocols.effects import (

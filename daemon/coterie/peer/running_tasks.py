@@ -9,7 +9,6 @@ import structlog
 import trio
 
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.peer.changes import Changes
 from coterie.peer.copies import Copies
 from coterie.peer.disk_quotas import DiskQuotas, NoRoom
 from coterie.peer.metrics import Metrics
@@ -19,6 +18,7 @@ from coterie.peer.worker_tasks import INPUT, WorkerTasks
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import Logs, Runner
 from coterie.system.blame import alone, user_error_in
+from coterie.system.changes import Changes
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid

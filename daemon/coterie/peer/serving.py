@@ -7,10 +7,10 @@ from typing import Final, assert_never
 
 import trio
 
+from coterie.formats.lines import place_in
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Serve
 from coterie.ports.tasks import Logs
-from coterie.system.lines import place_in
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.identity import PeerId

@@ -90,5 +90,5 @@ def _kind(task: StartTask) -> str:
 
 
 def _is_duty(task: StartTask) -> bool:
-    """`service/duties.py` tells of these itself."""
+    """`cluster/singleton_tasks.py` tells of these itself."""
     return task.worker is not None and task.workflow.startswith(DUTY_NAME)

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from coterie.ports.blobs import Blobs
-from coterie.system.processes.worker_process import WatchedProcess
+from coterie.sandbox.processes.worker_process import WatchedProcess
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.errors import TryLater, UserError

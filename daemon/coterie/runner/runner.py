@@ -9,7 +9,6 @@ from typing import assert_never
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.containers.engine import Engine, NoEngine
-from coterie.runner.isolation.isolation import Isolation
 from coterie.runner.jobs.contexts import JobAttempt, needs_context
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, skipped
@@ -18,9 +17,10 @@ from coterie.runner.output.step_records import StepEnd, StepRecords
 from coterie.runner.plans import KnownPlan, Plans, open_values
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.runner.runs.workflow_run import RunWork, WorkflowRun
+from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.processes.tracking import kill_orphans
 from coterie.system.blame import user_error_in
 from coterie.system.disk import DiskFailed, disk_errors
-from coterie.system.processes.tracking import kill_orphans
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid

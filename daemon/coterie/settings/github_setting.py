@@ -7,8 +7,8 @@ from typing import Annotated, Final, cast
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
-from coterie.github.hosts import read_owner
-from coterie.github.runners.places import RUNNER_LABEL, RUNNERS_MAX, LentRunners, read_place
+from coterie.forge.hosts import read_owner
+from coterie.forge.runners.places import RUNNER_LABEL, RUNNERS_MAX, LentRunners, read_place
 from coterie.settings.settings_fields import AbsolutePath, ListenedPort, Seconds, Whole, map_like
 from coterie_protocols.errors import UserError
 

@@ -6,8 +6,8 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic_settings import NoDecode
 
+from coterie.formats.quantities import size_bytes
 from coterie.settings.settings_fields import Days, map_like
-from coterie.system.quantities import size_bytes
 
 ALL: Final = "all"
 _SHARE: Final = re.compile(r"(\d{1,3})\s*%")

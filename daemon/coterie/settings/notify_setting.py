@@ -11,11 +11,11 @@ import yaml
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, SecretStr, model_serializer
 from pydantic_settings import NoDecode
 
-from coterie.service.notifying.result_changes import EVERYTHING, Scope
-from coterie.service.notifying.targets import Target, read_target
-from coterie.service.pinging.requests import PLACES, unknown_places
+from coterie.formats.secret_url import is_address, is_http, shortened, stands_elsewhere
+from coterie.monitoring.notifications.result_changes import EVERYTHING, Scope
+from coterie.monitoring.notifications.targets import Target, read_target
+from coterie.monitoring.pings.requests import PLACES, unknown_places
 from coterie.settings.settings_fields import map_like
-from coterie.system.secret_address import is_address, is_http, shortened, stands_elsewhere
 
 TARGETS_MAX: Final = 8
 SCHEDULES_MAX: Final = 100

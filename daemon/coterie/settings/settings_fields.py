@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, TypeAdapter, ValidationError
 from pydantic_settings import NoDecode
 
+from coterie.formats.quantities import size_bytes
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
-from coterie.system.quantities import size_bytes
 
 ITEMS_MAX: Final = 16
 ANYONE: Final = "anyone"

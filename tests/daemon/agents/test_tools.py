@@ -11,8 +11,8 @@ import pytest
 from mcp import Client
 
 from coterie.agents.server import P2P_READING, build_server
+from coterie.cluster.views import JobStepsView, StepView
 from coterie.p2p import MCP_TOOLS
-from coterie.service.views import JobStepsView, StepView
 from coterie_protocols.scheduling.step_records import Annotation
 from support.cli_runner import run_command
 from support.control_double import PEER, RUN, RUN_2, T0, T1, DaemonDouble, job, run, served

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli import local_runs
-from coterie.cli.doctor_checks import name_server_check
-from coterie.cli.doctor_machine import data_checks
+from coterie.cli.admin.doctor_checks import name_server_check
+from coterie.cli.admin.doctor_machine import data_checks
+from coterie.cli.local import local_runs
 from coterie.settings.settings import Settings, hidden_settings, load_settings
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command

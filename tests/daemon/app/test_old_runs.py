@@ -7,7 +7,7 @@ import pytest
 
 from contracts.event_pen import history
 from coterie.app.peer_settings import remembered_days
-from coterie.service.disk.inventory import FOUND_RUNS_NOTE, GO
+from coterie.retention.inventory import FOUND_RUNS_NOTE, GO
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 

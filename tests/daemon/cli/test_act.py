@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from click.shell_completion import ShellComplete
 
-from coterie.cli.act_options import FLAGS, options_document, rc_files, rc_options, written_out
-from coterie.cli.act_run import changes
-from coterie.cli.act_workflows import find_workflows, usual_event
+from coterie.cli.act.options import FLAGS, options_document, rc_files, rc_options, written_out
+from coterie.cli.act.run import changes
+from coterie.cli.act.workflows import find_workflows, usual_event
 from coterie.cli.main import coterie
 from support.cli_runner import Cli, run_command
 

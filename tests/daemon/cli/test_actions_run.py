@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.standalone.standalone_settings import Labels
-from coterie.cli import local_runs
+from coterie.cli.local import local_runs
+from coterie.local.standalone_settings import Labels
 from coterie.system.given_file import text_in
 from support.cli_runner import Result, run_command
 from support.runner_tasks import alive

@@ -8,8 +8,8 @@ from pathlib import Path
 import libipld
 import pytest
 
+from coterie.cluster.shared_blobs import SharedBlobs, cid_of_user
 from coterie.ports.network import Download, Unreachable
-from coterie.service.shared_blobs import SharedBlobs, cid_of_user
 from coterie.store.blobs import KeptBlobs
 from coterie_protocols.encoding import Cid, cid_of_event, link
 from coterie_protocols.errors import BadMessage, UserError

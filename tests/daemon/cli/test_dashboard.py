@@ -9,7 +9,7 @@ from urllib.request import url2pathname
 
 import pytest
 
-from coterie.cli.dashboard import has_display, ssh_tunnel
+from coterie.cli.cluster.dashboard import has_display, ssh_tunnel
 from coterie.dashboard import dashboard
 from coterie.dashboard.dashboard import Dashboard
 from support.cli_runner import cli_for

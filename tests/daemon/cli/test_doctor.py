@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.doctor_machine import Check, runners_check, toolchains_check
-from coterie.service.views import IsolationView
+from coterie.cli.admin.doctor_machine import Check, runners_check, toolchains_check
+from coterie.cluster.views import IsolationView
 from coterie.settings.github_setting import GitHubKeys
 from coterie.settings.settings import Settings
 from support.cli_runner import Cli

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.service.views import EnvironmentView
+from coterie.cluster.views import EnvironmentView
 from support.cli_runner import Cli
 from support.control_double import OTHER, PEER, RUN, DaemonDouble, job, run
 from support.git_repository import Work

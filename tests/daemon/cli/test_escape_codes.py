@@ -15,11 +15,11 @@ import click
 import pytest
 
 from coterie.cli.main import coterie
-from coterie.cli.typed_values import ask_person
+from coterie.cli.workflow.typed_values import ask_person
 from coterie.client.calls import connection
+from coterie.cluster.audit_log import ServedJob, ServedJobs
+from coterie.cluster.views import EnvironmentView, FormerMemberView, JobStepsView, StepView
 from coterie.dashboard.dashboard import Dashboard
-from coterie.service.served_jobs import ServedJob, ServedJobs
-from coterie.service.views import EnvironmentView, FormerMemberView, JobStepsView, StepView
 from coterie_protocols.scheduling.step_records import Annotation
 from support.cli_runner import Result, cli_for, run_command
 from support.control_double import OTHER, PEER, RUN, T0, T1, DaemonDouble, DiskDouble, job, run, served

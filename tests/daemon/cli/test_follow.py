@@ -12,12 +12,12 @@ import pytest
 from pydantic_core import from_json, to_json
 from rich.console import Console
 
-from coterie.cli.follow import RunFollower
-from coterie.cli.live import run_tree
-from coterie.cli.log_text import without_time
-from coterie.cli.workflow_logs import JobLogSource, followed_lines
+from coterie.cli.render.live import run_tree
+from coterie.cli.render.log_text import without_time
+from coterie.cli.workflow.follow import RunFollower
+from coterie.cli.workflow.logs import JobLogSource, followed_lines
 from coterie.client.calls.client import Client, Document
-from coterie.service.views import RunView
+from coterie.cluster.views import RunView
 from coterie_protocols.errors import TryLater
 from support.control_double import OTHER, PEER, RUN, DaemonDouble, job, run, served
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.service.discovery.views import RunnerQueueView
+from coterie.cluster.triggers.polling_views import RunnerQueueView
 from support.cli_runner import Cli, cli_for
 from support.control_double import OTHER, DaemonDouble, served
 from support.trigger_double import FOUND, TriggerDouble

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.given_values import given_values, read_dotenv
+from coterie.cli.workflow.secret_options import given_values, read_dotenv
 from coterie_protocols.errors import UserError
 
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from coterie.cli import follow
-from coterie.cli.follow import ExecutionFollower
-from coterie.cli.live import execution_tree, watch_execution_live
+from coterie.cli.render.live import execution_tree, watch_execution_live
+from coterie.cli.workflow import follow
+from coterie.cli.workflow.follow import ExecutionFollower
 from coterie_protocols.errors import TryLater
 from support.execution_double import EX, FORM, Document, execution, step
 

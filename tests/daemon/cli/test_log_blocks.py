@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.cli.log_blocks import LINE_BYTES_MAX, blocks_of, lines_of, printer
+from coterie.cli.render.log_blocks import LINE_BYTES_MAX, blocks_of, lines_of, printer
 
 TIME = "2026-11-21T12:00:01.000Z"
 LOG = f"{TIME} ##[group]Run make\n{TIME} make\n{TIME} ##[endgroup]\n{TIME} \n{TIME} ##[error]no rule\nno time"

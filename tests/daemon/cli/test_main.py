@@ -12,7 +12,7 @@ import pytest
 from coterie.cli.command_aliases import meant_command
 from coterie.cli.lazy import LazyGroup
 from coterie.cli.main import coterie, main, run_command
-from coterie.cli.workflow import workflow
+from coterie.cli.workflow.group import workflow
 from support.control_double import DaemonDouble, served
 
 

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli import drain, options
-from coterie.service.members.views import HeldTaskView
+from coterie.cli import options
+from coterie.cli.cluster import drain
+from coterie.cluster.members.views import HeldTaskView
 from support.cli_runner import Cli, cli_for
 from support.control_double import DaemonDouble, served
 from support.membership_double import MembershipDouble

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from coterie.cli.live import run_tree
-from coterie.cli.targets import find_job
+from coterie.cli.render.live import run_tree
+from coterie.cli.workflow.targets import find_job
 from coterie_protocols.errors import NotFound
 from support.cli_runner import Cli, Result, cli_for
 from support.control_double import RUN, DaemonDouble, job, run, served

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.doctor_checks import policy_check
-from coterie.service.served_jobs import ServedJob, ServedJobs
+from coterie.cli.admin.doctor_checks import policy_check
+from coterie.cluster.audit_log import ServedJob, ServedJobs
 from coterie.settings.policy_setting import PolicyKeys
 from support.cli_runner import Cli, cli_for, run_command
 from support.control_double import OTHER, PEER, DaemonDouble, served

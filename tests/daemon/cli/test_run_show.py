@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from coterie.app.standalone.kept_run import KeptJob
-from coterie.cli.failed_steps import print_failures
-from coterie.cli.output import harmless
-from coterie.cli.run_show import WIDTH_MAX, JsonLines, LineShow, print_summary, shortened
+from coterie.cli.render.failed_steps import print_failures
+from coterie.cli.render.output import harmless
+from coterie.cli.render.run_reporter import WIDTH_MAX, JsonLines, LineShow, print_summary, shortened
+from coterie.local.kept_run import KeptJob
 from coterie.runner.output.step_records import StepEnd
 
 
@@ -41,7 +41,7 @@ def test_a_file_gets_no_colours_that_steps_were_made_to_print(capsys: pytest.Cap
 def test_steps_have_no_say_over_the_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.cli.output.colourful", bool)
+    monkeypatch.setattr("coterie.cli.render.output.colourful", bool)
     written = "\x1b[31mred\x1b[0m\tfine \x1b]0;mine\x07\x1b]52;c;ZXZpbA==\x1b\\\x1b[2J\x1b[1;1H\x1bc\x08\x9b5nend\x1b"
     assert harmless(written) == "\x1b[31mred\x1b[0m\tfine 5nend"
     show = LineShow(2, quiet=False, verbose=False)

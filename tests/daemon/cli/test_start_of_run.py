@@ -18,7 +18,7 @@ NOT_FOR_SCRIPTS = (
     "coterie.runner.containers.creation",
     "coterie.runner.service",
     "coterie.settings.settings",
-    "coterie.system.source.tree",
+    "coterie.source.tree",
     "coterie_protocols.clock.ops",
     "coterie_protocols.effects",
     "coterie_protocols.identity",

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from coterie.cli.output import paint, print_fields, print_table
-from coterie.cli.terminal_text import cut, one_line, visible_width, wrapped
+from coterie.cli.render.output import paint, print_fields, print_table
+from coterie.cli.render.terminal_text import cut, one_line, visible_width, wrapped
 
 HEADINGS = ["run", "workflow", "event", "done", "took"]
 ROWS = [

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.service.tasks.views import NextRequest, TaskRequest
+from coterie.cluster.tasks.views import NextRequest, TaskRequest
 from support.cli_runner import Cli, cli_for
 from support.control_double import DaemonDouble, served
 from support.task_double import TASK, TaskDouble

@@ -19,8 +19,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from coterie.cli.top import overview
-from coterie.cli.top_live import screen, shares
+from coterie.cli.cluster.top import overview
+from coterie.cli.cluster.top_live import screen, shares
 from coterie.client.calls.client import Client
 from support.cli_runner import Cli
 from support.control_double import OTHER, PEER, RUN, RUN_2, DaemonDouble, job, run, served

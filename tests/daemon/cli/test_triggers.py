@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.registrations import local_time, occasion_in_words
+from coterie.cli.workflow.registrations import local_time, occasion_in_words
 from support.cli_runner import Cli, cli_for
 from support.control_double import RUN, DaemonDouble, served
 from support.git_repository import Work

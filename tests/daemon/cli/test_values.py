@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.service.values.value_store import KeptValues
+from coterie.cluster.secrets.value_store import KeptValues
 from support.cli_runner import Cli
 from support.control_double import DaemonDouble
 from support.git_repository import Work

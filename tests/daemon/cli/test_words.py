@@ -8,9 +8,9 @@ from time import sleep
 import click
 import pytest
 
-from coterie.cli.terminal_text import visible_width
-from coterie.cli.words import age, count, duration, peer_names, seconds_between, short_digest, short_peer
-from coterie.cli.workflow_file import repository_of
+from coterie.cli.render.formatting import age, count, duration, peer_names, seconds_between, short_digest, short_peer
+from coterie.cli.render.terminal_text import visible_width
+from coterie.cli.workflow.file import repository_of
 from support.cli_runner import Cli
 from support.control_double import OTHER, RUN, RUN_2, T1, DaemonDouble, job, run
 
@@ -110,7 +110,7 @@ def test_watch_asks_a_person_which_one(cli: Cli, double: DaemonDouble, monkeypat
         double.put(run(RUN, "success"))
         return 2
 
-    monkeypatch.setattr("coterie.cli.workflow_watch.somebody_sits_here", lambda: True)
+    monkeypatch.setattr("coterie.cli.workflow.watch.somebody_sits_here", lambda: True)
     monkeypatch.setattr(click, "prompt", choose)
     result = cli("watch")
     assert (result.code, f"{RUN}: success" in result.out) == (0, True)

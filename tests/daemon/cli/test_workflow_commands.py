@@ -8,7 +8,7 @@ from typing import Any
 import click
 import pytest
 
-from coterie.cli.typed_values import ask_person, filled
+from coterie.cli.workflow.typed_values import ask_person, filled
 from support.cli_runner import Cli, cli_for
 from support.execution_double import EX, EX_2, FORM, RUN, ExecutionDouble, execution, executions_served, job, run
 
@@ -170,7 +170,7 @@ def test_texts_become_values(schema: dict[str, Any], text: str, value: object) -
     ("type_", "text"), [("number", "nan"), ("number", "x"), ("integer", "2.5"), ("array", "{}"), ("object", "{")]
 )
 def test_texts_that_are_no_such_value(type_: str, text: str) -> None:
-    from coterie.cli.typed_values import WrongType
+    from coterie.cli.workflow.typed_values import WrongType
 
     with pytest.raises(WrongType, match="a must be"):
         filled({"properties": {"a": {"type": type_}}}, {"a": text})

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coterie.cli.workflow_explain import explain_run
+from coterie.cli.workflow.explain import explain_run
 from support.cli_runner import Cli, cli_for
 from support.execution_double import EX, OTHER, PEER, RUN, T0, T1, ExecutionDouble, executions_served, job, member, run
 

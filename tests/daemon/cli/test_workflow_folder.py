@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.main import run_command
-from coterie.cli.workflow import workflow
-from coterie.cli.workflow_file import workflows_beside
+from coterie.cli.workflow.file import workflows_beside
+from coterie.cli.workflow.group import workflow
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.values_used import secrets_asked_for
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.service.requests import RerunRequest
+from coterie.cluster.requests import RerunRequest
 from support.cli_runner import Cli
 from support.control_double import RUN, RUN_2, DaemonDouble, job, run
 

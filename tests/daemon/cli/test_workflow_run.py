@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli import local_runs
+from coterie.cli.local import local_runs
 from support.cli_runner import Cli, cli_for
 from support.execution_double import ExecutionDouble, executions_served
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie.cli.log_text import plain_markdown
-from coterie.service.views import JobStepsView, StepView
+from coterie.cli.render.log_text import plain_markdown
+from coterie.cluster.views import JobStepsView, StepView
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.step_records import Annotation
 from support.cli_runner import Cli

@@ -32,8 +32,8 @@ from coterie.engine.functions.binding import (
 from coterie.engine.functions.location import fingerprint, import_path_of, load_function
 from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
 from coterie.engine.settings import EngineSettings
-from coterie.engine.spawner import Spawner
 from coterie.engine.steps.executor import Resources
+from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
 from support.engine_processes import PATH, alive, backends, context, gone, number_in, run
 
@@ -616,7 +616,7 @@ ENGINE = textwrap.dedent(
     from support.engine_processes import context
     from coterie.engine.functions.worker_pool import WorkerCall, FunctionWorkers
     from coterie.engine.settings import EngineSettings
-    from coterie.engine.spawner import Spawner
+    from coterie.sandbox.spawner import Spawner
     from coterie.engine.steps.executor import Resources
 
     async def main():

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.github.runners.keeper import KeeperReport
+from coterie.forge.runners.keeper import KeeperReport
 from coterie.p2p import P2PTask, P2PWorkflowScheduler
 from coterie.p2p.autoscaler import round_of
 from support.github_double.runner_program import runner_folder

@@ -9,10 +9,10 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from coterie.cluster.view_building import run_view
 from coterie.peer.disk_quotas import NoRoom
 from coterie.peer.peer import PeerSettings
 from coterie.ports.tasks import LogWriter
-from coterie.service.view_building import run_view
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Done, Release, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid

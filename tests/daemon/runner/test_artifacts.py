@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.formats.artifact_file import artifact_number
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.system.artifact_file import artifact_number
 from coterie_protocols.clock.ops import Artifact
 from support.runner_tasks import RUN, Bench
 

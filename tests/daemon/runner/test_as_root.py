@@ -9,8 +9,8 @@ import pytest
 
 from coterie.runner.inside import as_root
 from coterie.runner.inside.as_root import apt_words, lacking_packages, sudo_parts, upgraded
-from coterie.runner.isolation.isolation import IsolationSettings
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.runner_tasks import QUICK, Bench
 
 NOBODY = 65534

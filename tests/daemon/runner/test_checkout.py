@@ -7,10 +7,10 @@ from typing import Literal
 
 import pytest
 
-from coterie.runner.isolation.isolation import IsolationSettings
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.system.source.history import append_history, wants_all
-from coterie.system.source.tree import pack_source
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.source.history import append_history, wants_all
+from coterie.source.tree import pack_source
 from support.repository_house import House, git
 from support.runner_tasks import QUICK, Bench
 

@@ -10,9 +10,9 @@ from coterie.runner.containers.engine import Engine, last_word, with_advice
 from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.containers.services import without_fixed_ports
 from coterie.runner.containers.spec import ContainerSpec
-from coterie.runner.files.workspace import Workspace
-from coterie.runner.isolation.isolation import Level, Limits
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.isolation import Level, Limits
+from coterie.sandbox.workspace import Workspace
 
 ENGINE = Engine("podman", True, "5", False, frozenset({"memory", "cpu", "pids"}))
 LIMITS = Limits(cpus=2, memory=1 << 30, processes=100)

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from coterie.runner.containers.engine import Engine
-from coterie.runner.isolation.isolation import IsolationSettings, Level, Limits
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level, Limits
 from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, engine_here
 from support.runner_tasks import QUICK, Bench, one_job

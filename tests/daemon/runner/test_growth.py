@@ -10,7 +10,7 @@ import pytest
 from coterie.runner.output.matcher_file import BadMatcher, read_matchers, written_out_chars
 from coterie.runner.output.step_records import StepEnd, StepRecords
 from coterie.runner.steps.environment_files import key_values, paths, with_path_added
-from coterie.system.source.history import wants_all
+from coterie.source.history import wants_all
 from coterie_protocols.scheduling.step_records import Annotation
 from support.growth import Work, copies_linearly, runs_linearly
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.isolation.isolation import Confinement
-from coterie.runner.isolation.known_causes import known_causes
 from coterie.runner.jobs.job import JobLimits
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.runner.steps import script_step
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.known_causes import known_causes
 from coterie_protocols.effects import KeptOutput, NeedResult
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, decode_steps_untrusted

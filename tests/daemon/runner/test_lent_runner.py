@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.isolation.isolation import IsolationSettings
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.github_double.runner_program import runner_folder
 from support.github_double.scale_set import ScaleSetDouble
 from support.github_double.scale_set_server import scale_set_double

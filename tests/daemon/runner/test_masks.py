@@ -13,7 +13,7 @@ from ahocorasick_rs import AhoCorasick
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.cli.terminal_text import one_line, without_commands
+from coterie.cli.render.terminal_text import one_line, without_commands
 from coterie.runner.output import masks
 from coterie.runner.output.mask_spellings import spellings
 from coterie.runner.output.masks import COMPARED_CHARS_MAX, Masker

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.output import lines
-from coterie.runner.output.lines import LINE_CHARS_MAX, Listener, Output
 from coterie.runner.output.logs import FileLogs
+from coterie.sandbox import output_reader
+from coterie.sandbox.output_reader import LINE_CHARS_MAX, Listener, Output
 from support.runner_tasks import RUN, Bench, one_job, wall_ms
 
 TIME_CHARS = len("2026-11-21T14:31:00.123Z ")
@@ -79,7 +79,7 @@ async def test_a_command_may_bring_a_whole_output(bench: Bench) -> None:
 
 
 async def test_others_have_their_turn_between_lines_that_take_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lines, "TURN_S_MAX", 0.0)
+    monkeypatch.setattr(output_reader, "TURN_S_MAX", 0.0)
     reading, writing = os.pipe()
     os.write(writing, b"line\n" * 100)
     os.close(writing)

@@ -9,10 +9,10 @@ import psutil
 import pytest
 import trio
 
-from coterie.runner.isolation.job_processes import Grace
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
 from coterie.runner.output.logs import FileLogs
-from coterie.system.source.tree import pack_source
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.source.tree import pack_source
 from coterie_protocols.clock.ops import Group
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.encoding import Cid

@@ -9,11 +9,11 @@ from subprocess import CalledProcessError
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.isolation.isolation import IsolationSettings
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.system.source.history import FACTS, OURS, read_facts
-from coterie.system.source.tree import pack_for_run, pack_source
-from coterie.system.source.unpacking import unpack_history, unpack_source
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.source.history import FACTS, OURS, read_facts
+from coterie.source.tree import pack_for_run, pack_source
+from coterie.source.unpacking import unpack_history, unpack_source
 from coterie_protocols.errors import UserError
 from support.repository_house import House, git
 from support.runner_tasks import QUICK, Bench, one_job

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.service.notifying.result_changes import Scope
+from coterie.monitoring.notifications.result_changes import Scope
 from coterie.settings.notify_setting import TARGETS_MAX
 from coterie.settings.settings import Settings, load_settings
 from coterie_protocols.errors import UserError

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from coterie.github.runners.places import LentRunners
+from coterie.forge.runners.places import LentRunners
 from coterie.settings.settings import Settings, load_settings
 from coterie.system.locations import usual_config_files
 from coterie_protocols.errors import UserError

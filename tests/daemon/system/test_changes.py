@@ -1,77 +1,70 @@
-"""Tests the payload of a push or a pull request that git computes for a source tree."""
+"""Watchers of changes: repetitions may be missed, the last word never."""
 
-import subprocess
-from pathlib import Path
+import trio
+from trio.testing import wait_all_tasks_blocked
 
-import pytest
-
-from coterie.system.git.changes import NOTHING, changed_paths, push_payload, uncommitted_paths
-
-READS = ("steps: [{uses: ./act}]",)
+from coterie.system.changes import Changes
 
 
-class Tree:
-    """A repository with one commit, which changed `first`."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.git("init", "-q", "-b", "main")
-        self.commit("first")
-
-    def git(self, *arguments: str) -> str:
-        who = ("-c", "user.name=me", "-c", "user.email=me@example.org")
-        done = subprocess.run(["git", *who, *arguments], cwd=self.folder, check=True, capture_output=True, text=True)
-        return done.stdout.strip()
-
-    def commit(self, name: str) -> str:
-        """Adds a file in a commit of the same name."""
-        (self.folder / name).write_text(name)
-        self.git("add", name)
-        self.git("commit", "-qm", name)
-        return self.git("rev-parse", "HEAD")
+async def test_each_watcher_hears_what_is_told_from_then_on() -> None:
+    changes = Changes()
+    changes.tell("before")
+    with changes.watch() as one, changes.watch() as other:
+        changes.tell("run")
+        assert await anext(one) == "run"
+        changes.tell(None)
+        assert await anext(one) is None
+        assert [await anext(other), await anext(other)] == ["run", None]
 
 
-@pytest.fixture
-def tree(tmp_path: Path) -> Tree:
-    (tmp_path / "tree").mkdir()
-    return Tree(tmp_path / "tree")
+async def test_a_slow_watcher_hears_each_run_once_and_its_last_state() -> None:
+    changes, version = Changes(), 0
+    with changes.watch() as watcher:
+        for _ in range(1000):
+            version += 1
+            changes.tell("a")
+            changes.tell("b")
+        assert [await anext(watcher), await anext(watcher)] == ["a", "b"]
+        with trio.move_on_after(0.01) as waiting:
+            await anext(watcher)
+        assert waiting.cancelled_caught, "repetitions are one"
 
 
-def test_a_push_brings_the_commits_that_the_remote_has_not(tree: Tree, tmp_path: Path) -> None:
-    assert push_payload(tree.folder, READS)["before"] == NOTHING
-    first, second = tree.git("rev-parse", "HEAD"), tree.commit("second")
-    assert push_payload(tree.folder, READS)["before"] == first, "without a remote it is the newest commit"
-    tree.git("init", "-q", "--bare", str(tmp_path / "remote"))
-    tree.git("remote", "add", "origin", str(tmp_path / "remote"))
-    tree.git("push", "-q", "-u", "origin", "main")
-    assert push_payload(tree.folder, READS)["before"] == first, "and where all has been pushed"
-    tree.commit("third")
-    tree.commit("fourth")
-    payload = push_payload(tree.folder, READS)
-    assert (payload["before"], [each["message"] for each in payload["commits"]]) == (second, ["third", "fourth"])
-    assert payload["head_commit"]["author"]["name"] == "me"
-    assert changed_paths(tree.folder, "push", payload) == ["fourth", "third"]
+async def test_what_is_told_while_a_watcher_works_is_not_lost() -> None:
+    """The watcher reads the state when it is told; whatever changes after that read must be told again."""
+    changes, state, seen = Changes(), 0, list[int]()
+
+    async def watch() -> None:
+        with changes.watch() as watcher:
+            async for _ in watcher:
+                seen.append(state)
+                if state == 50:
+                    return
+                await trio.lowlevel.checkpoint()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        await wait_all_tasks_blocked()
+        for _ in range(50):
+            state += 1
+            changes.tell("run")
+            await trio.lowlevel.checkpoint()
+    assert seen[-1] == 50
 
 
-def test_nobody_asks_git_for_a_payload_that_nobody_reads(tree: Tree, tmp_path: Path) -> None:
-    assert push_payload(tree.folder, ("on: push",)) == {}
-    assert push_payload(tmp_path, READS) == {}
+async def test_a_cancelled_wait_loses_nothing() -> None:
+    changes = Changes()
+    with changes.watch() as watcher:
+        with trio.move_on_after(0):
+            await anext(watcher)
+        changes.tell("run")
+        assert await anext(watcher) == "run"
 
 
-def test_a_pull_request_brings_what_its_base_has_not(tree: Tree) -> None:
-    tree.git("checkout", "-qb", "topic")
-    tree.commit("new")
-    tree.git("checkout", "-q", "main")
-    base = tree.commit("meanwhile")
-    tree.git("checkout", "-q", "topic")
-    for known in ({"ref": "main"}, {"sha": base}, {"sha": "0" * 40, "ref": "main"}):
-        assert changed_paths(tree.folder, "pull_request", {"pull_request": {"base": known}}) == ["new"]
-    assert changed_paths(tree.folder, "pull_request", {}) is None
-
-
-def test_what_is_not_committed_is_changed_or_new(tree: Tree) -> None:
-    (tree.folder / "first").write_text("changed")
-    (tree.folder / "ü b").write_text("new")
-    (tree.folder / ".gitignore").write_text("ignored\n")
-    (tree.folder / "ignored").write_text("")
-    assert uncommitted_paths(tree.folder) == ["first", ".gitignore", "ü b"]
+async def test_who_no_longer_watches_is_forgotten() -> None:
+    changes = Changes()
+    for _ in range(3):
+        with changes.watch() as watcher:
+            changes.tell("run")
+            assert await anext(watcher) == "run"
+    assert not changes.watchers

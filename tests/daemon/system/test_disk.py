@@ -14,12 +14,12 @@ import pytest
 
 from coterie.app.data_directory import FOUNDING_FILE, IDENTITY_FILE, read_founding
 from coterie.app.founding import found
-from coterie.app.standalone import RUN_FILE
-from coterie.app.standalone.kept_run import load_run
+from coterie.cluster.secrets.value_store import KeptValues
 from coterie.engine.journal.sqlite_journal import SqliteJournal
+from coterie.forge.repositories.watch_list import WatchList
+from coterie.local import RUN_FILE
+from coterie.local.kept_run import load_run
 from coterie.network.identity_file import load_identity
-from coterie.service.repositories.watch_list import WatchList
-from coterie.service.values.value_store import KeptValues
 from coterie.store.sqlite import SqliteStore
 from coterie.system.disk import DiskFailed, make_private_dir, note_version, write_file_durably
 from coterie_protocols.encoding import decode_value_untrusted, encode

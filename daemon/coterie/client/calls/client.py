@@ -108,7 +108,7 @@ class Client(ExecutionCalls, TaskCalls):
         return str(answer["source"])
 
     def submit(self, request: Mapping[str, object]) -> Document:
-        """Submits a run (coterie.run/1); the keys are those of `SubmitRequest` in coterie.service.requests."""
+        """Submits a run (coterie.run/1); the keys are those of `SubmitRequest` in coterie.cluster.requests."""
         return self._post("/v1/workflows", request)
 
     def rerun(self, prefix: str, request: Mapping[str, object]) -> Document:
@@ -139,7 +139,7 @@ class Client(ExecutionCalls, TaskCalls):
         return self._call("DELETE", f"/v1/environments/{segment(name)}?{query}")
 
     def invite(self, request: Mapping[str, object]) -> Document:
-        """A token for newcomers (coterie.invite/1); the keys are those of `InviteBody` in coterie.control.bodies."""
+        """A token for newcomers (coterie.invite/1); the keys are those of `InviteBody` in coterie.api.bodies."""
         return self._post("/v1/invites", request)
 
     def remove_member(self, member: str, since: str, reason: str) -> Document:

@@ -14,7 +14,7 @@ class TaskCalls(Connection):
     """Asks one daemon about tasks for workers. Every call raises as `Connection` says."""
 
     def submit_task(self, request: Mapping[str, object]) -> Document:
-        """Submits a task (coterie.task/1); the keys are those of `TaskRequest` in coterie.service.tasks.views."""
+        """Submits a task (coterie.task/1); the keys are those of `TaskRequest` in coterie.cluster.tasks.views."""
         return self._post("/v1/tasks", request)
 
     def tasks(self, limit: int) -> Document:

@@ -15,7 +15,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, StrictBool, 
 from coterie.engine.model import PRIORITY_NORMAL, Json, Merge
 from coterie.engine.planning.spec_steps import PRIORITY_MAX
 from coterie.engine.steps.factory import BUILT_IN, StepExecutorFactory
-from coterie.system.quantities import Duration, PositiveDuration, Size
+from coterie.formats.quantities import Duration, PositiveDuration, Size
 
 Number = Annotated[StrictInt | StrictFloat, Field(allow_inf_nan=False)]
 Priority = Annotated[Number, Field(ge=0, le=PRIORITY_MAX)]

@@ -10,7 +10,7 @@ from typing import Any, Final
 import anyio
 
 from coterie.engine.functions.messages import READ_BYTES, Reader, body_of, header_of
-from coterie.engine.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
+from coterie.sandbox.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
 
 START_S_MAX: Final = 30.0
 LAST_LINES_MAX: Final = 50

@@ -20,7 +20,7 @@ from coterie.engine.functions.messages import SLACK_BYTES
 from coterie.engine.functions.worker_handle import START_S_MAX, Worker, WorkerDied
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
-from coterie.engine.spawner import CannotStart, Exit, Spawner
+from coterie.sandbox.spawner import CannotStart, Exit, Spawner
 
 IDLE_S: Final = 60.0
 """A worker that nobody has used for so long is ended."""

@@ -23,7 +23,7 @@ from coterie.engine.machine.execution_table import (
 from coterie.engine.machine.execution_undo import Undo
 from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import RunState, StepState
-from coterie.system.words import listed
+from coterie.formats.humanize import listed
 
 
 class ExecutionReport:

@@ -12,7 +12,7 @@ from typing import Final, cast, get_args
 
 from coterie.engine.model import Json, Merge, StepSpec, WorkflowSpec, fields_in_use
 from coterie.engine.planning.spec_document import nested_step
-from coterie.system.words import listed
+from coterie.formats.humanize import listed
 
 MERGES: Final[frozenset[str]] = frozenset(get_args(Merge))
 _DEFAULT: Final[Merge] = "none-failed"

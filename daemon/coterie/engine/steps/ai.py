@@ -12,7 +12,7 @@ from coterie.engine.model import Json
 from coterie.engine.steps.ai_answer import AiAnswer, Budget, Used, read_stream, read_whole
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.steps.http import HttpClient, refusal, timeout_of
-from coterie.system.quantities import PositiveDuration
+from coterie.formats.quantities import PositiveDuration
 
 if TYPE_CHECKING:
     from coterie.engine.steps.executor import Services

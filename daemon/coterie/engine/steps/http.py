@@ -20,7 +20,7 @@ from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.steps.proxies import proxied_transports
-from coterie.system.quantities import PositiveDuration, Size
+from coterie.formats.quantities import PositiveDuration, Size
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})

@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from coterie.engine.failures import ValidationFailure
 from coterie.engine.model import Json
 from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.system.quantities import PositiveDuration
+from coterie.formats.quantities import PositiveDuration
 
 FIELDS_MAX: Final = 100
 

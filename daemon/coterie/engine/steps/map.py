@@ -70,7 +70,7 @@ class MapExecutor(StepExecutor[MapConfig]):
     async def _entries(self, document: Json, call: StepCall[MapConfig]) -> list[Json]:
         """Has a process for functions make a list. Raises what that raises: TypeError for what has no entries."""
         from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
-        from coterie.engine.spawner import Spawner
+        from coterie.sandbox.spawner import Spawner
 
         resources = self.services.resources
         spawner, workers = await resources.get(Spawner), await resources.get(FunctionWorkers)

@@ -20,9 +20,9 @@ from coterie.engine.functions.binding import (
 from coterie.engine.functions.location import Function, import_path_of, load_function, plain
 from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.spawner import Spawner
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.templates import contexts, evaluate, template_problems
+from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 

@@ -18,7 +18,8 @@ from pydantic_core import PydanticSerializationError, from_json, to_json
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure, ExitFailed, TemporaryFailure, ValidationFailure
 from coterie.engine.model import Json
-from coterie.engine.spawner import (
+from coterie.engine.steps.executor import StepCall, StepExecutor
+from coterie.sandbox.spawner import (
     CannotStart,
     Exit,
     HeadAndTail,
@@ -28,7 +29,6 @@ from coterie.engine.spawner import (
     Stream,
     SupervisorLost,
 )
-from coterie.engine.steps.executor import StepCall, StepExecutor
 
 RESULT_VARIABLE_BYTES_MAX: Final = 8 * 1024
 """Larger results come in the file of all results alone: the kernel bounds an environment."""

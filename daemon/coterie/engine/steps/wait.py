@@ -9,7 +9,7 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, model_validato
 from coterie.engine.failures import ValidationFailure
 from coterie.engine.model import Json
 from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.system.quantities import Duration, PositiveDuration
+from coterie.formats.quantities import Duration, PositiveDuration
 from coterie.system.wall_clock import unix_ms
 
 LOOK_S: Final = 30.0

@@ -14,11 +14,11 @@ import trio
 
 from coterie.runner.actions.action_sources import ActionNotFound, ActionOutOfReach, ActionSources
 from coterie.runner.built_in import built_in, is_built_in
-from coterie.runner.files.workspace import Workspace
 from coterie.runner.steps.step_use import FoundAction, JobStepFailed, StepUse
+from coterie.sandbox.untrusted_files import place_folder, read_guarded
+from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import disk_errors
 from coterie.system.given_file import text_in
-from coterie.system.untrusted_folders import place_folder, read_guarded
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.policy import EVERYTHING, NotServed, Policy, action_refusal
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, read_action_untrusted
@@ -182,7 +182,7 @@ def is_program(uses: str, sources: ActionSources) -> bool:
 
 def _lay_out(source: Path, aside: Path, folder: Path) -> None:
     """Puts the submitted tree below `folder`, by way of `aside`, which no step reaches. Raises JobStepFailed."""
-    from coterie.system.source.unpacking import unpack_source  # few runs have actions of their own
+    from coterie.source.unpacking import unpack_source  # few runs have actions of their own
 
     os.makedirs(folder, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".own-", dir=aside, ignore_cleanup_errors=True) as made:

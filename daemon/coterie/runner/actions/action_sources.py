@@ -19,9 +19,9 @@ from urllib.parse import quote
 
 import trio
 
-from coterie.system.git.git_command import GitFailed, git
-from coterie.system.git.git_view import OURS_ALONE, git_view
-from coterie.system.untrusted_folders import place_folder
+from coterie.sandbox.untrusted_files import place_folder
+from coterie.source.git.git_command import GitFailed, git
+from coterie.source.git.git_view import OURS_ALONE, git_view
 from coterie_protocols.workflow.action_reference import RepositoryAction
 
 LOOK_S_MAX: Final = 30.0

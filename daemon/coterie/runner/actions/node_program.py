@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from glob import glob
 
 from coterie.runner.inside.tool_setup import TOOLS
-from coterie.runner.isolation.job_processes import JobCommand
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.job_processes import JobCommand
 from coterie.system.locations import home_dir
 
 

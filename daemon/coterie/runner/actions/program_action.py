@@ -18,12 +18,12 @@ from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.engines import ACTION_LABEL
 from coterie.runner.containers.job_container import HOME, places_of_action
 from coterie.runner.containers.spec import ContainerSpec
-from coterie.runner.isolation.job_processes import Exit, JobCommand
-from coterie.runner.output.lines import Listener
 from coterie.runner.steps.step_context import StepContext, listed
 from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.system.untrusted_folders import remove_tree
+from coterie.sandbox.isolation.job_processes import Exit, JobCommand
+from coterie.sandbox.output_reader import Listener
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.workflow.action_file import Docker, JavaScript
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate

@@ -11,9 +11,9 @@ from typing import Literal
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.files.exchange import ExchangeFolder
-from coterie.runner.files.workspace import Workspace
-from coterie.runner.isolation.job_processes import JobProcesses
 from coterie.runner.output.masks import Masker
+from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Submission
 
 

@@ -14,8 +14,8 @@ import trio
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, lines, loose_flag, text
 from coterie.runner.built_in.in_job import in_job, lend
 from coterie.runner.inside.git_program import KEY_VARIABLE, TOKEN_VARIABLE
-from coterie.system.git.git_view import git_view
-from coterie.system.source.history import append_history, find_ref
+from coterie.source.git.git_view import git_view
+from coterie.source.history import append_history, find_ref
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Json
 

@@ -11,10 +11,10 @@ from typing import Final
 import regex
 from wcmatch import fnmatch
 
+from coterie.formats.artifact_file import artifact_number, check_artifact_name
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, flag, text
 from coterie.runner.built_in.in_job import in_job, lend, new_name
 from coterie.runner.built_in.upload_artifact import upload_files
-from coterie.system.artifact_file import artifact_number, check_artifact_name
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 

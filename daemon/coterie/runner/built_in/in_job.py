@@ -13,8 +13,8 @@ import trio
 from coterie.runner.built_in.action import ActionCall, ActionFailed
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.inside.__main__ import ANSWER, REQUEST
-from coterie.runner.isolation.job_processes import CannotStart, JobCommand, SupervisorLost
-from coterie.runner.output.lines import Listener
+from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, SupervisorLost
+from coterie.sandbox.output_reader import Listener
 from coterie_protocols.workflow.model import Json
 
 

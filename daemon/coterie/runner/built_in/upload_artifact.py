@@ -9,11 +9,11 @@ from typing import Final
 
 import trio
 
+from coterie.formats.artifact_file import artifact_digest, artifact_number, check_artifact_name
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, flag, required, text, whole_number
 from coterie.runner.built_in.in_job import in_job, new_name, number_in
 from coterie.runner.files.exchange import UnexpectedFile
-from coterie.system.artifact_file import artifact_digest, artifact_number, check_artifact_name
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError

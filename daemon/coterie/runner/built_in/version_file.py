@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from coterie.runner.built_in.action import ActionCall, ActionFailed, text
-from coterie.system.untrusted_folders import read_guarded
+from coterie.sandbox.untrusted_files import read_guarded
 
 _FILE_BYTES_MAX: Final = 256 * 1024
 

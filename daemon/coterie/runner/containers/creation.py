@@ -19,7 +19,7 @@ from coterie.runner.containers.engines import OWNER_LABEL, Inspected, inspect
 from coterie.runner.containers.rules import ContainerRules, port_option
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.system.untrusted_folders import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 
 _REFERENCE: Final = re.compile(
     r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII

@@ -18,9 +18,9 @@ from typing import Any, Final, Literal
 
 import trio
 
-from coterie.runner.isolation.job_processes import CannotStart, Exit, JobCommand, JobProcesses, SupervisorLost
-from coterie.runner.output.lines import Listener
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, JobProcesses, SupervisorLost
+from coterie.sandbox.output_reader import Listener
 
 Choice = Literal["auto", "podman", "docker", "none"]
 """The setting `container_engine`."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 import trio
 
 from coterie.runner.containers.engine import Choice, Engine, EngineFailed, NoEngine, find_engine
-from coterie.system.processes.tracking import engine_lives, new_spawner_id
+from coterie.sandbox.processes.tracking import engine_lives, new_spawner_id
 
 OWNER_LABEL: Final = "coterie.owner"
 ACTION_LABEL: Final = "coterie.action"

@@ -15,10 +15,10 @@ from coterie.runner.containers.creation import Creation, variable_options
 from coterie.runner.containers.engine import EngineClient, EngineFailed
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.files.exchange import ExchangeFolder
-from coterie.runner.files.workspace import Workspace
-from coterie.runner.isolation.job_processes import Exit, JobCommand, LimitExceeded
-from coterie.runner.output.lines import Listener
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.job_processes import Exit, JobCommand, LimitExceeded
+from coterie.sandbox.output_reader import Listener
+from coterie.sandbox.workspace import Workspace
 
 GITHUB = "/github"
 """The whole workspace in containers: /github/workspace, /github/home, /github/workflow. It is one mount, of a

@@ -15,11 +15,11 @@ import trio
 from coterie.runner.containers.engine import EngineClient, EngineFailed, NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT, Engines, new_owner, remove_owned
 from coterie.runner.files.exchange import ExchangeFolder
-from coterie.runner.files.workspace import Workspace
-from coterie.runner.isolation.isolation import Level, Limits
-from coterie.runner.isolation.job_processes import JobProcesses
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.system.untrusted_folders import remove_tree
+from coterie.sandbox.isolation.isolation import Level, Limits
+from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json
 
 if TYPE_CHECKING:  # most jobs have no containers: they need not wait until this is loaded

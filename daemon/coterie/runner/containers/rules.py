@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from coterie.runner.containers.engine import Engine
-from coterie.runner.files.workspace import Workspace
-from coterie.runner.isolation.isolation import Level, Limits
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.isolation import Level, Limits
+from coterie.sandbox.workspace import Workspace
 
 _FLAGS: Final = frozenset({"--init", "--no-healthcheck", "--interactive", "--tty", "--read-only", "-i", "-t", "-it"})
 _VALUES: Final = frozenset(

@@ -12,8 +12,8 @@ from coterie.runner.containers.creation import Creation, words_of
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.engines import Inspected, is_healthy
 from coterie.runner.containers.spec import ContainerSpec
-from coterie.runner.isolation.job_processes import CannotStart, LimitExceeded, SupervisorLost
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.job_processes import CannotStart, LimitExceeded, SupervisorLost
 from coterie_protocols.workflow.model import Json
 
 LINES_MAX: Final = 1000

@@ -12,7 +12,7 @@ from typing import TypeVar
 import trio
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
-from coterie.system.untrusted_folders import EVERYWHERE, open_guarded
+from coterie.sandbox.untrusted_files import EVERYWHERE, open_guarded
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
 from coterie_protocols.workflow.model import Json
 

@@ -12,9 +12,9 @@ from hashlib import file_digest
 from pathlib import Path
 from typing import Final
 
+from coterie.formats.artifact_file import AS_IS, FORBIDDEN, unpack_artifact
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.runner.inside import say, whole_file
-from coterie.system.artifact_file import AS_IS, FORBIDDEN, unpack_artifact
 from coterie_protocols.errors import UserError
 
 _FILE_MODE: Final = 0o100644

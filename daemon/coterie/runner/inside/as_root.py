@@ -27,7 +27,7 @@ _AS_GITHUB = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::User=root"
 """A namespace has no user `_apt` that could fetch the packages."""
 _CLONE_NEWUSER = 0x10000000
 _ROOT = "/dev/coterie-root"
-"""The namespace that has other users, where there is one: see `coterie.system.processes.users`."""
+"""The namespace that has other users, where there is one: see `coterie.sandbox.processes.users`."""
 _AS_ONESELF = ("chown", "chgrp")
 """Programs that name users which the namespace of root does not have."""
 _PROGRAMS = "/usr/bin"

@@ -25,8 +25,8 @@ from coterie.runner.inside.submitted_source import (
     update_modules,
     write_files,
 )
-from coterie.system.source.history import FILES, LARGE_FILES, OURS, REMOTE, HistoryFacts, read_facts
-from coterie.system.source.unpacking import unpack_history, unpack_source
+from coterie.source.history import FILES, LARGE_FILES, OURS, REMOTE, HistoryFacts, read_facts
+from coterie.source.unpacking import unpack_history, unpack_source
 from coterie_protocols.errors import BadMessage, UserError
 
 _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")

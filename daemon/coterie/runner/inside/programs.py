@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.isolation.toolchains import found_toolchains
+from coterie.sandbox.isolation.toolchains import found_toolchains
 from coterie_protocols.errors import UserError
 
 ASK_S_MAX: Final = 20.0

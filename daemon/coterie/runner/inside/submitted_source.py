@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.runner.inside.git_program import Git
-from coterie.system.source.history import COMMIT, FILES, MODULES, REMOTE
-from coterie.system.source.work_tree import links_in
+from coterie.source.history import COMMIT, FILES, MODULES, REMOTE
+from coterie.source.work_tree import links_in
 from coterie_protocols.errors import UserError
 
 SHA256_CHARS: Final = 64

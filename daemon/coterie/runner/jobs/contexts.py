@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, cast
 
-from coterie.runner.files.workspace import Workspace
 from coterie.runner.output.masks import Masker
+from coterie.sandbox.workspace import Workspace
 from coterie.system.machine import architecture
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 from coterie_protocols.results import NeedResult

@@ -19,15 +19,6 @@ from coterie.runner.containers.engine import Choice
 from coterie.runner.containers.engines import Engines
 from coterie.runner.containers.job_containers import JobSetup, job_containers
 from coterie.runner.files.exchange import ExchangeFolder
-from coterie.runner.files.workspace import Removal, Workspace, Workspaces, link_by_name, make_workspace
-from coterie.runner.isolation.control_groups import ControlGroups, find_control_groups
-from coterie.runner.isolation.isolation import Confinement, Isolation, IsolationSettings, Limits, confinement_for
-from coterie.runner.isolation.isolation_trial import find_isolation
-from coterie.runner.isolation.job_processes import CannotStart, Grace, JobProcesses, job_processes
-from coterie.runner.isolation.kept_trial import KeptTrial
-from coterie.runner.isolation.known_causes import known_causes
-from coterie.runner.isolation.owned_machine import OwnedMachine
-from coterie.runner.isolation.supervisors import Supervisors
 from coterie.runner.jobs.cancellation import Cancellation
 from coterie.runner.jobs.contexts import NEEDS_FILE, JobAttempt, Setting, condition_contexts, needs_context
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
@@ -37,7 +28,16 @@ from coterie.runner.output.masks import MaskedLog
 from coterie.runner.output.step_records import StepEnd, ignore_step_end
 from coterie.runner.steps.conditions import decide, needs_functions
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.system.processes.tracking import tracking_prefix
+from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
+from coterie.sandbox.isolation.isolation import Confinement, Isolation, IsolationSettings, Limits, confinement_for
+from coterie.sandbox.isolation.isolation_trial import find_isolation
+from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobProcesses, job_processes
+from coterie.sandbox.isolation.kept_trial import KeptTrial
+from coterie.sandbox.isolation.known_causes import known_causes
+from coterie.sandbox.isolation.owned_machine import OwnedMachine
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.processes.tracking import tracking_prefix
+from coterie.sandbox.workspace import Removal, Workspace, Workspaces, link_by_name, make_workspace
 from coterie_protocols.names import OFFLINE_LABEL, Status
 from coterie_protocols.policy import EVERYTHING, Policy
 from coterie_protocols.workflow.expressions import ExpressionError

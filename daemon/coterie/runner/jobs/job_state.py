@@ -13,10 +13,8 @@ from coterie.runner.actions.action_finder import ActionFinder
 from coterie.runner.containers.job_containers import JobContainers
 from coterie.runner.files.exchange import ExchangeFolder
 from coterie.runner.files.hash_files import FileHashes
-from coterie.runner.isolation.job_processes import Exit, JobCommand, JobProcesses
 from coterie.runner.jobs.cancellation import Cancellation
 from coterie.runner.jobs.contexts import OF_MACHINE, Setting, default_variables, fixed_variables, job_contexts
-from coterie.runner.output.lines import Listener
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_records import StepEnd, ignore_step_end
@@ -24,6 +22,8 @@ from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, status_functions
 from coterie.runner.steps.environment_files import with_path_added
 from coterie.runner.steps.step_use import StepEffects, StepUse
+from coterie.sandbox.isolation.job_processes import Exit, JobCommand, JobProcesses
+from coterie.sandbox.output_reader import Listener
 from coterie_protocols.clock.kept_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid

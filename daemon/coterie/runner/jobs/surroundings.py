@@ -12,10 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.files.workspace import Workspace
 from coterie.runner.inside import as_root
-from coterie.runner.isolation.isolation import Confinement
-from coterie.runner.isolation.toolchains import (
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.toolchains import (
     found_toolchains,
     toolchain_variables,
     user_homes,
@@ -23,6 +22,7 @@ from coterie.runner.isolation.toolchains import (
     without_environment,
     without_links,
 )
+from coterie.sandbox.workspace import Workspace
 
 _PROGRAMS_OF_HOME: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
 """The folders where installers put programs for one user, below the HOME of the job: later steps find them."""

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import trio
 
+from coterie.formats.lines import place_in
+from coterie.formats.log_file import LogFile, open_log
 from coterie.ports.tasks import LogWriter
 from coterie.system.disk import disk_errors
-from coterie.system.lines import place_in
-from coterie.system.log_file import LogFile, open_log
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound
 

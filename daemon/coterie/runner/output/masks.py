@@ -15,9 +15,9 @@ from typing import Final
 
 from ahocorasick_rs import AhoCorasick
 
+from coterie.formats.lines import COMMANDS, DIRECTIONS
 from coterie.ports.tasks import LogWriter
 from coterie.runner.output.mask_spellings import Margin, spellings
-from coterie.system.lines import COMMANDS, DIRECTIONS
 
 MASKS_MAX: Final = 200_000
 """All spellings counted: a private key of 50 lines has about 500. Who tells more sees nothing but stars."""

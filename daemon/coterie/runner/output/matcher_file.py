@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from coterie.system.untrusted_folders import EVERYWHERE, read_guarded
+from coterie.sandbox.untrusted_files import EVERYWHERE, read_guarded
 from coterie_protocols.scheduling.step_records import LEVELS
 
 if TYPE_CHECKING:

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
-from coterie.runner.output.lines import Listener
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.matcher_file import BadMatcher, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
 from coterie.runner.output.step_records import StepOutput, annotation_of
 from coterie.runner.steps.environment_files import ENV_BLOCKED
 from coterie.runner.steps.step_use import StepEffects
+from coterie.sandbox.output_reader import Listener
 from coterie_protocols.scheduling.step_records import Level
 
 _DATA_ESCAPES: Final = (("%0D", "\r"), ("%0A", "\n"), ("%25", "%"))

@@ -12,12 +12,12 @@ from urllib.parse import quote
 
 import trio
 
+from coterie.formats.artifact_file import AS_IS, artifact_digest, artifact_number, check_artifact_name, single_file
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.built_in.upload_artifact import TAKEN, keep_artifact
 from coterie.runner.service.http import FilePart, RequestRefused
 from coterie.runner.service.storage import ServedDownload, Storage
-from coterie.system.artifact_file import AS_IS, artifact_digest, artifact_number, check_artifact_name, single_file
 from coterie.system.wall_clock import rfc3339
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.encoding import Cid

@@ -13,10 +13,10 @@ from typing import Final
 import trio
 
 from coterie.runner.files.exchange import UnexpectedFile
-from coterie.runner.isolation.job_processes import JobCommand
 from coterie.runner.steps.step_context import StepContext, listed
 from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.job_processes import JobCommand
 
 _ARGUMENTS: Final = {
     "bash": "--noprofile --norc -e -o pipefail {0}",

@@ -5,9 +5,9 @@ from typing import TypeVar, cast
 
 from coterie.runner.jobs.contexts import job_context, step_variables
 from coterie.runner.jobs.job_state import JobState
-from coterie.runner.output.lines import Turns
 from coterie.runner.output.step_records import StepOutput
 from coterie.runner.steps.step_use import Stage, StepEffects, StepScope, StepUse
+from coterie.sandbox.output_reader import Turns
 from coterie_protocols.workflow.expressions import (
     CaseSensitive,
     ExpressionError,

@@ -11,8 +11,6 @@ from typing import Final
 import trio
 
 from coterie.runner.files.exchange import UnexpectedFile
-from coterie.runner.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
-from coterie.runner.output.lines import Listener, Turns
 from coterie.runner.output.step_records import StepOutput
 from coterie.runner.output.workflow_commands import CommandReader
 from coterie.runner.steps.environment_files import (
@@ -25,6 +23,8 @@ from coterie.runner.steps.environment_files import (
 )
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed, StepEffects
+from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
+from coterie.sandbox.output_reader import Listener, Turns
 
 Run = Callable[[JobCommand, Listener], Awaitable[Exit]]
 

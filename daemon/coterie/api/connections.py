@@ -1,0 +1,120 @@
+"""The connections of the daemon's HTTP servers: hypercorn's protocol code, with sends that end.
+
+hypercorn's own are shielded from cancellation: a client that stops reading would hold up the daemon's exit for ever.
+"""
+
+import logging
+import socket
+from typing import Any, ClassVar, Final, cast
+
+import structlog
+import trio
+from hypercorn.app_wrappers import ASGIWrapper
+from hypercorn.config import Config
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import ConnectionState
+
+from coterie.api.guard import Application
+from coterie.api.socket_file import CREDENTIALS_BYTES, pid_and_uid_of
+
+SEND_TIMEOUT_S: Final = 20.0
+IDLE_TIMEOUT_S: Final = 10.0
+HEADERS_BYTES_MAX: Final = 16 * 1024
+
+_log = structlog.get_logger("coterie.control")
+
+
+class Conversation(TCPServer):
+    """Ends with its client. The library's stays until `IDLE_TIMEOUT_S` have passed, and takes up one of our places."""
+
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        await self.idle_task.stop()
+
+
+class Connection:
+    """The part of a trio stream that hypercorn uses, with sends that give up. `unread` is received first."""
+
+    def __init__(self, stream: trio.SocketStream) -> None:
+        self.unread = b""
+        self._stream = stream
+        self.socket = stream.socket
+
+    async def send_all(self, data: bytes) -> None:
+        with trio.move_on_after(SEND_TIMEOUT_S) as patience:
+            await self._stream.send_all(data)
+        if patience.cancelled_caught:
+            self.abort()
+            raise trio.BrokenResourceError(f"a client read nothing for {SEND_TIMEOUT_S:g} s")
+
+    async def receive_some(self, bytes_max: int) -> bytes:
+        if self.unread:
+            unread, self.unread = self.unread, b""
+            return unread
+        return bytes(await self._stream.receive_some(bytes_max))
+
+    async def send_eof(self) -> None:
+        await self._stream.send_eof()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+    def client(self) -> tuple[int, int]:
+        return pid_and_uid_of(self._stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
+
+    def abort(self) -> None:
+        self._stream.socket.close()
+
+
+class HttpServer:
+    """Answers with `app` on connections, `connections_max` at a time. `called` is what its clients connect to."""
+
+    called: ClassVar[str]
+    connections_max: ClassVar[int]
+
+    def __init__(self, app: Application) -> None:
+        self._app = ASGIWrapper(cast("Any", app))
+        self._config = _configuration()
+        self._context = WorkerContext(None)
+        self._connections: set[Connection] = set()
+
+    async def run(self, listeners: list[trio.SocketListener]) -> None:
+        """Serves until cancelled."""
+        async with trio.open_nursery() as nursery:
+            try:
+                await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
+            finally:
+                for connection in self._connections:
+                    connection.abort()  # wakes the shielded sends too
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        connection = Connection(stream)
+        if len(self._connections) >= self.connections_max:
+            _log.warning(f"too many connections to {self.called}", limit=self.connections_max)
+            connection.abort()
+            return
+        self._connections.add(connection)
+        try:
+            await self.converse(connection)
+        except trio.BrokenResourceError as error:  # the client has ended, or reads nothing
+            _log.debug(f"a client of {self.called} left before it had its answer", reason=str(error))
+        except Exception:  # noqa: BLE001 - whatever a client sends costs it its connection, and us a line in the log
+            _log.exception(f"a connection to {self.called} failed")
+        finally:
+            self._connections.discard(connection)
+            connection.abort()
+
+    async def converse(self, connection: Connection) -> None:
+        """Answers the requests of one client until it goes."""
+        state = ConnectionState({})
+        await Conversation(self._app, self._config, self._context, state, cast("Any", connection)).run()
+
+
+def _configuration() -> Config:
+    config = Config()
+    config.errorlog = logging.getLogger("coterie.control.http")
+    config.keep_alive_timeout = IDLE_TIMEOUT_S
+    config.h11_max_incomplete_size = HEADERS_BYTES_MAX
+    config.include_server_header = False
+    return config

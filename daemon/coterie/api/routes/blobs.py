@@ -1,0 +1,72 @@
+"""The routes of `coterie blob`: files in and out, by their CIDs."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal
+
+from fastapi import APIRouter, Request
+from pydantic import Field
+from starlette.responses import Response
+
+from coterie.api.answers import answers, json_answer, use
+from coterie.api.streams import StreamResponse
+from coterie.api.uploads import in_time
+from coterie.client.calls.client import SIZE_HEADER
+from coterie.cluster.shared_blobs import SharedBlobs
+
+BLOBS_PATH: Final = "/v1/blobs"
+
+
+@dataclass(frozen=True, slots=True)
+class BlobView:
+    """A file that is kept here."""
+
+    cid: str
+    size_bytes: int
+    schema: Literal["coterie.blob/1"] = "coterie.blob/1"
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveBody:
+    """The file to remove."""
+
+    cid: Annotated[str, Field(max_length=256)]
+
+
+def blob_routes(blobs: SharedBlobs) -> APIRouter:
+    """The routes under /v1/blobs."""
+    router = APIRouter()
+
+    @router.post(BLOBS_PATH, **answers(BlobView, 201))
+    async def put(request: Request) -> Response:
+        """Keeps the bytes of the request as a blob, and names it."""
+        async with aclosing(request.stream()) as sent, aclosing(in_time(sent)) as chunks:
+            return json_answer(BlobView(*await blobs.add(chunks)), 201)
+
+    @router.post(f"{BLOBS_PATH}/remove", **answers(BlobView))
+    async def remove(body: RemoveBody) -> Response:
+        """Removes a file that was put here."""
+        return json_answer(BlobView(*await blobs.remove(body.cid)))
+
+    @router.get(
+        f"{BLOBS_PATH}/{{cid:path}}",
+        status_code=200,
+        response_class=StreamResponse,
+        responses={200: {"content": {"application/octet-stream": {}}}},
+    )
+    async def get(cid: str, source: str | None = None) -> StreamResponse:
+        """A file, from here, a member or (`source`) an IPFS node; coterie-blob-bytes tells its size if known."""
+
+        @asynccontextmanager
+        async def download() -> AsyncGenerator[AsyncIterator[bytes]]:
+            async with blobs.get(cid, source) as file:
+                if file.size_bytes is not None:
+                    response.headers[SIZE_HEADER] = str(file.size_bytes)
+                yield file.chunks
+
+        response = StreamResponse(download, "application/octet-stream")
+        return response
+
+    use(put, remove, get)
+    return router

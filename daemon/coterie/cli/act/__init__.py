@@ -1,0 +1,1 @@
+"""`coterie act`, which accepts the command line of act."""

@@ -1,0 +1,1 @@
+"""Commands that inspect or change the coterie: members, secrets, tasks and blobs."""

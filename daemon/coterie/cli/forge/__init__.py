@@ -1,0 +1,1 @@
+"""Commands for repositories: `coterie github` and `coterie repository`."""

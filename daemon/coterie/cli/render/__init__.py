@@ -1,0 +1,1 @@
+"""Terminal output that commands share: tables, logs and live views."""

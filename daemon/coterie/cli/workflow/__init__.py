@@ -1,0 +1,1 @@
+"""`coterie workflow` and its subcommands."""

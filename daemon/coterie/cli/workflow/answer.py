@@ -1,0 +1,69 @@
+"""`coterie workflow answer`."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from coterie.cli.options import client_of, daemon_options, run_argument, text_argument
+from coterie.cli.render.execution_table import answer_command
+from coterie.cli.render.formatting import short_run
+from coterie.cli.workflow.control import show
+from coterie.cli.workflow.targets import find_execution
+from coterie.cli.workflow.typed_values import ask_person, described, filled, pairs
+from coterie.client.calls.client import Document
+from coterie.system.given_file import json_in, read_given
+from coterie_protocols.errors import UserError
+
+ANSWER_BYTES_MAX = 1024 * 1024
+
+
+class NothingAsked(UserError):
+    """The step asks nothing now."""
+
+    code = "not-asked"
+
+
+@click.command("answer", epilog="Example:  coterie workflow answer ex-01kajq approve ok=yes note='ship it'")
+@daemon_options
+@run_argument
+@text_argument("step")
+@click.argument("values", nargs=-1, metavar="[K=V]...")
+@click.option("--json-file", type=click.Path(path_type=Path), metavar="FILE", help="The answer as JSON; - is stdin.")
+def answer(
+    socket: Path | None, as_json: bool, run: str, step: str, values: tuple[str, ...], json_file: Path | None
+) -> None:
+    """Answer the `input` step STEP of an execution.
+
+    Values are read as the form's types. Without any of them the form is asked for field by field, at a terminal.
+    """
+    client = client_of(socket)
+    execution = find_execution(client, run, "answer")
+    form = _form(execution, step)
+    value = _answer(form, step, values, json_file)
+    show(client.command(execution["id"], "answer", {"step": step, "value": value}), as_json)
+
+
+def _form(execution: Document, step: str) -> Document:
+    for ask in execution["asks"]:
+        if ask["step"] == step:
+            form: Document = ask["form"]
+            return form
+    asked = [answer_command(execution, ask) for ask in execution["asks"]]
+    hint = f"what is asked: {'; '.join(asked)}" if asked else f"{execution['id']} asks nothing now"
+    if execution["ended_at"]:
+        hint = f"it has ended ({execution['status']}); again: coterie workflow rerun {short_run(execution['id'])}"
+    raise NothingAsked(f"{step} asks nothing now", hint)
+
+
+def _answer(form: Document, step: str, values: tuple[str, ...], json_file: Path | None) -> Any:
+    if json_file is not None:
+        if values:
+            raise UserError("the answer is given twice", "give K=V or --json-file")
+        return json_in(json_file, read_given(json_file, ANSWER_BYTES_MAX, "name a JSON file with --json-file"))
+    if values or not form.get("properties"):
+        return filled(form, pairs(values, ""))
+    if not sys.stdin.isatty():
+        raise UserError("there is no answer, and no terminal to ask at", f"give K=V; {described(form)}")
+    return ask_person(form, step)

@@ -1,0 +1,114 @@
+"""`coterie workflow timeline` and `coterie workflow metrics`: what the steps of an execution took."""
+
+import shutil
+from pathlib import Path
+
+import click
+
+from coterie.cli.options import client_of, daemon_options, run_argument
+from coterie.cli.render.formatting import count, duration
+from coterie.cli.render.output import give, paint, print_fields, print_json, print_table, say, show
+from coterie.cli.workflow.targets import find_execution
+from coterie.client.calls.client import Document
+from coterie_protocols.errors import UserError
+
+COLUMNS_MIN, COLUMNS_MAX = 20, 1000
+PATH_SHOWN_MAX = 20
+STEPS_SHOWN_MAX = 30
+
+
+@click.command("timeline", epilog="Example:  coterie workflow timeline @last --svg -o run.svg")
+@daemon_options
+@run_argument
+@click.option("--svg", is_flag=True, help="A picture for browsers.")
+@click.option(
+    "-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Where it goes  [default: stdout]"
+)
+def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Path | None) -> None:
+    """Show when each step of an execution waited, ran and ended."""
+    client = client_of(socket)
+    execution = find_execution(client, run, "timeline")["id"]
+    if as_json:
+        print_json(client.timeline(execution))
+        return
+    columns = min(max(shutil.get_terminal_size().columns, COLUMNS_MIN), COLUMNS_MAX)
+    text = client.timeline_text(execution, "svg" if svg else "text", columns)
+    if output is None:
+        give(text, end="" if text.endswith("\n") else "\n")
+        return
+    try:
+        output.write_text(text)
+    except OSError as error:
+        raise UserError(f"{output}: cannot be written: {error.strerror}", "name another file with -o") from None
+    say(f"wrote {output}")
+
+
+@click.command("metrics", epilog="Example:  coterie workflow metrics @last --json | jq .parallel_efficiency")
+@daemon_options
+@run_argument
+def metrics(socket: Path | None, as_json: bool, run: str) -> None:
+    """Show the durations, waits, retries and parallelism of an execution."""
+    client = client_of(socket)
+    document = client.execution_metrics(find_execution(client, run, "metrics")["id"])
+    if as_json:
+        print_json(document)
+        return
+    print_metrics(document)
+
+
+def print_metrics(metrics: Document) -> None:
+    """The sums, the path that determined the end, and the steps that took longest."""
+    efficiency = metrics["parallel_efficiency"]
+    print_fields(
+        {
+            "took": duration(metrics["wall_s"]),
+            "work": f"{duration(metrics['work_s'])} one after the other",
+            "parallel": "" if efficiency is None else f"{efficiency:.2f}, the work divided by what it took",
+            "waited": f"{duration(metrics['queue_wait_max_s'])} for room at most, {_total(metrics)} in all",
+            "retries": _retries(metrics),
+            "steps": f"{metrics['steps']:,}",
+        }
+    )
+    _print_path(metrics)
+    _print_steps(metrics)
+
+
+def _total(metrics: Document) -> str:
+    return duration(metrics["queue_wait_s"])
+
+
+def _retries(metrics: Document) -> str:
+    lost = f", {count(metrics['lost'], 'try')} lost with the daemon" if metrics["lost"] else ""
+    return f"{metrics['retries']:,}{lost}".replace("trys", "tries")
+
+
+def _print_path(metrics: Document) -> None:
+    path: list[Document] = metrics["critical_path"]
+    if len(path) < 2:
+        return
+    print()
+    show(f"the path that determined the end: {duration(metrics['critical_path_s'])}")
+    for step in path[:PATH_SHOWN_MAX]:
+        waited = f", waited {duration(step['queue_wait_s'])}" if step["queue_wait_s"] >= 0.1 else ""
+        show(f"  {step['step']}  {paint(duration(step['duration_s']) + waited, 'dim')}")
+    if len(path) > PATH_SHOWN_MAX:
+        show(paint(f"  ... and {len(path) - PATH_SHOWN_MAX:,} more", "dim"))
+
+
+def _print_steps(metrics: Document) -> None:
+    ran = [step for step in metrics["by_step"] if step["duration_max_s"] is not None]
+    steps = sorted(ran, key=lambda step: step["duration_max_s"], reverse=True)
+    if not steps:
+        return
+    print()
+    rows = [_row(step) for step in steps[:STEPS_SHOWN_MAX]]
+    print_table(["step", "items", "took p50", "took max", "waited p50", "waited max", "retries"], rows)
+    if metrics["steps"] > len(rows):
+        show(paint(f"... and {metrics['steps'] - len(rows):,} more; all of them: --json", "dim"))
+
+
+def _row(step: Document) -> list[str]:
+    items = f"{step['items']:,}" if step["items"] > 1 else ""
+    times = ("duration_p50_s", "duration_max_s", "queue_wait_p50_s", "queue_wait_max_s")
+    retries = str(step["retries"]) if step["retries"] else ""
+    return [step["step"], items, *("" if step[name] is None else duration(step[name]) for name in times), retries]

@@ -1,0 +1,109 @@
+"""Finds what failed in a run, and on which line: of the source, and of the log."""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import trio
+
+from coterie.cluster.failed_steps import error_in, failed_step, one_line
+from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.log_pages import LogPages
+from coterie.cluster.overview.views import FailureView
+from coterie.cluster.views import JobView, RunView, StepView
+from coterie_protocols.errors import UserError
+
+REMEMBERED_MAX: Final = 1024
+MESSAGE_CHARS_MAX: Final = 300
+WAIT_S: Final = 0.5
+"""The time for what only other machines know: a list is shown without it rather than late."""
+AGAIN_S: Final = 2.0
+AGAIN_S_MAX: Final = 16.0
+"""The longest pause before they are asked again; each try in vain doubles it."""
+
+
+class _Search(NamedTuple):
+    """A search in vain: when it is time for the next one, and how long that is after the last."""
+
+    next_at: float
+    pause_s: float
+
+
+class Failures:
+    """The first failure of each run; those that were found are remembered."""
+
+    def __init__(self, daemon: Daemon, logs: LogPages) -> None:
+        self._daemon = daemon
+        self._logs = logs
+        self._found: dict[str, FailureView] = {}
+        self._open: dict[str, _Search] = {}
+
+    async def look_into(self, runs: Iterable[RunView]) -> None:
+        """Finds the steps and lines at which runs failed, as far as they can be had soon."""
+        now = trio.current_time()
+        wanted = [run for run in runs if not self.is_known(run) and self._is_due(run.run, now)]
+        for run in wanted:
+            last = self._open.pop(run.run, None)
+            pause_s = AGAIN_S if last is None else min(last.pause_s * 2, AGAIN_S_MAX)
+            self._open[run.run] = _Search(now + pause_s, pause_s)
+        with trio.move_on_after(WAIT_S):
+            async with trio.open_nursery() as nursery:
+                for run in wanted:
+                    nursery.start_soon(self._find, run)
+        for old in list(self._open)[:-REMEMBERED_MAX]:
+            del self._open[old]
+
+    def _is_due(self, run: str, now: float) -> bool:
+        return run not in self._open or self._open[run].next_at <= now
+
+    def again_s(self, runs: Iterable[str]) -> float | None:
+        """After how many seconds more may be known of one of these runs; None where all is."""
+        times = [self._open[run].next_at for run in runs if run in self._open]
+        return max(min(times) - trio.current_time(), 0.0) if times else None
+
+    def is_known(self, run: RunView) -> bool:
+        """Is there no more to find?"""
+        return run.run in self._found or _failed_job(run) is None
+
+    def of(self, run: RunView) -> FailureView | None:
+        """Tells what is known of the first failure of a run."""
+        job = _failed_job(run)
+        if job is None:
+            return None
+        return self._found.get(run.run) or _without_step(job)
+
+    async def _find(self, run: RunView) -> None:
+        job = _failed_job(run)
+        assert job is not None, "only runs with a failure are looked into"
+        records = await self._daemon.steps(run.run, False)
+        step = failed_step(job.id, records)
+        if step is not None:
+            self._found[run.run] = _in_words(job, step, await self._log_line(run, job, step))
+        elif run.ended_at is not None and not any(record.missing for record in records):
+            self._found[run.run] = _without_step(job)  # it failed before its first step
+        else:
+            return
+        self._open.pop(run.run, None)
+        if len(self._found) > REMEMBERED_MAX:
+            del self._found[next(iter(self._found))]
+
+    async def _log_line(self, run: RunView, job: JobView, step: StepView) -> int | None:
+        try:
+            return await self._logs.line_of_failure(run.run, job.id, step)
+        except UserError:  # it is not at hand: the row does without
+            return None
+
+
+def _failed_job(run: RunView) -> JobView | None:
+    return next((job for job in run.jobs if job.status == "failure"), None)
+
+
+def _without_step(job: JobView) -> FailureView:
+    return FailureView(job.id, "", one_line(job.reason, MESSAGE_CHARS_MAX), "", None, None)
+
+
+def _in_words(job: JobView, step: StepView, log_line: int | None) -> FailureView:
+    """Describes a failure by the error of the step where that names a file, else by the reason for which it failed."""
+    error = error_in(step)
+    if error is None:
+        return FailureView(job.id, step.name, one_line(step.reason, MESSAGE_CHARS_MAX), "", None, log_line)
+    return FailureView(job.id, step.name, one_line(error.message, MESSAGE_CHARS_MAX), error.file, error.line, log_line)

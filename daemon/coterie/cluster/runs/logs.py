@@ -1,0 +1,116 @@
+"""Reads the output of a run's jobs, from whichever peer has it."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+
+from coterie.cluster.runs.missing_blobs import GoneFiles
+from coterie.cluster.view_building import spec_of
+from coterie.peer.copies import Copies
+from coterie.peer.serving import closing, read_blob
+from coterie.ports.blobs import Blobs
+from coterie.ports.network import Network, Unreachable
+from coterie.ports.tasks import Logs
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import NotFound, TryLater, names_like, some
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.scheduling.reruns import kept_from
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord
+from coterie_protocols.sync.requests import LogRequest, encode_request
+
+
+@dataclass(frozen=True, slots=True)
+class RunLogs:
+    """Finds the output of an attempt: in `logs_here` if it ran on this machine, else in a blob or at its peer."""
+
+    replica: Replica
+    logs_here: Logs
+    blobs: Blobs
+    copies: Copies
+    network: Network
+
+    @asynccontextmanager
+    async def read(
+        self, run: Run, job: str, attempt: int | None, offset: int, follow: bool
+    ) -> AsyncGenerator[AsyncIterator[bytes]]:
+        """A job's output from whichever peer has it; `attempt` None is the one that counts. Raises NotFound."""
+        claim = self._attempt(run, self._task(run, job), attempt)
+        task, number = claim.op.task, claim.op.attempt
+        done = run.standing(task, self.replica.state.authority).done
+        log = _log_of(claim, done)
+        if done is not None and log is None and (spec := run.specs.get(task)) is not None and gate_of(spec) is not None:
+            raise NotFound(f"{spec.job} printed nothing, since it never ran: {done.op.reason}")
+        if self._is_in_file(run, claim, log):
+            async with closing(self.logs_here.read(run.id, task, number, offset, follow)) as chunks:
+                yield chunks
+        elif log is not None:
+            await self._bring(log, task, claim.author, run)
+            async with aclosing(read_blob(self.blobs, log, offset)) as chunks:
+                yield chunks
+        else:
+            request = LogRequest(run.id, task, number, max(offset, 0), follow)
+            async with aclosing(self._remote_log(claim.author, request)) as chunks:
+                yield chunks
+
+    def is_here(self, run: Run, job: str) -> bool:
+        """Has this machine the output that counts? Raises NotFound."""
+        claim = self._attempt(run, self._task(run, job), None)
+        log = _log_of(claim, run.standing(claim.op.task, self.replica.state.authority).done)
+        return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
+
+    def _is_in_file(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
+        """Is the output in the file of an attempt on this machine, and in no blob here?"""
+        if not self._ran_here(run, claim) or (log is not None and self.blobs.has(log)):
+            return False
+        return log is None or self.logs_here.finished(run.id, claim.op.task, claim.op.attempt) is not None
+
+    async def _bring(self, log: Cid, task: str, worker: PeerId, run: Run) -> None:
+        submitter = () if run.submission is None else (run.submission.header.author,)
+        try:
+            await self.copies.need((log,), (worker, *submitter))
+        except TryLater:
+            gone = GoneFiles(self.replica, self.blobs, self.network)
+            raise gone.error(f"the log of {task}", log, (worker, *submitter)) from None
+
+    def _ran_here(self, run: Run, claim: ClaimRecord) -> bool:
+        return claim.author == self.replica.me and kept_from(run, claim.op.task, self.replica.state) is None
+
+    async def _remote_log(self, holder: PeerId, request: LogRequest) -> AsyncGenerator[bytes]:
+        try:
+            async with self.network.fetch(holder, encode_request(request)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        except Unreachable as error:
+            message = f"the log can't be had from the peer that has it: {error}"
+            raise TryLater(message, "try again in a moment; see: coterie peer list") from None
+
+    def _task(self, run: Run, job: str) -> str:
+        specs = spec_of(run, job)
+        if len(specs) == 1:
+            return specs[0].id
+        if run.submission is not None and run.submission.op.placement == "run":
+            return next(iter(run.specs))
+        if specs:
+            raise NotFound(f"several jobs match {job!r} in run {run.id}", f"jobs: {some(spec.id for spec in specs)}")
+        raise NotFound(f"no job {job!r} in run {run.id}", names_like(job, [spec.id for spec in run.specs.values()]))
+
+    def _attempt(self, run: Run, task: str, attempt: int | None) -> ClaimRecord:
+        claims = run.claims(task)
+        standing = run.standing(task, self.replica.state.authority)
+        if attempt is None and standing.claim is not None:
+            ran = standing.done is None or standing.done.op.log is not None
+            before = standing.claim.op.supersedes  # has the output of a job that was given up instead of tried again
+            return next((claim for claim in claims if not ran and claim.cid == before), standing.claim)
+        of_attempt = [claim for claim in claims if claim.op.attempt == attempt]
+        if not of_attempt:
+            what = f"attempt {attempt} of {task}" if attempt else task
+            raise NotFound(f"{what} has no output: nobody has run it", f"see: coterie workflow status {run.id}")
+        return min(of_attempt, key=lambda claim: claim.order)
+
+
+def _log_of(claim: ClaimRecord, done: DoneRecord | None) -> Cid | None:
+    """The blob with the output of an attempt, if its result is the one that counts."""
+    return done.op.log if done is not None and done.op.claim == claim.cid else None

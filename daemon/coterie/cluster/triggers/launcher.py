@@ -1,0 +1,130 @@
+"""Makes the submission of a registered workflow whose occasion has come: the `Launcher` port."""
+
+import secrets
+from collections.abc import Mapping
+from typing import Final
+
+import structlog
+
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.submitting import SentValues, planned, with_event_facts
+from coterie.cluster.triggers.listeners import Listeners
+from coterie.ports.blobs import Blobs
+from coterie.system.wall_clock import rfc3339
+from coterie_protocols.clock.ops import RunId, Submit
+from coterie_protocols.effects import StartWorkflow
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import NotFound
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.scheduling.reruns import attempt_of
+from coterie_protocols.scheduling.state import State
+from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.environments import access_of
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
+from coterie_protocols.workflow.sealing import RANDOM_BYTES, open_sealed_untrusted, seal
+from coterie_protocols.workflow.trigger_filters import decide
+
+SCHEDULE: Final = "schedule"
+RUN_STATUSES: dict[str, str] = {"requested": "queued", "in_progress": "in_progress", "completed": "completed"}
+
+log = structlog.get_logger(__name__)
+
+
+class WorkflowLauncher:
+    """Reads registered workflows from blobs that are here. `key` is this peer's."""
+
+    def __init__(self, blobs: Blobs, key: SigningKey) -> None:
+        self._blobs = blobs
+        self._key = key
+        self._listeners = Listeners(blobs)
+        self._cause: tuple[Cid, Mapping[str, str]] | None = None
+        """The plan that was read last, and its facts: all that listen for a run ask for the same one."""
+
+    def prepare(self, start: StartWorkflow, state: State) -> Submit | None:
+        """The run to submit; None where the filters of the workflow want none. Raises UserError, BadMessage."""
+        payload = self._payload(start, state)
+        decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)
+        if not decision.starts:
+            log.info("registered workflow not started", workflow=start.occasion.workflow, reason=decision.reason)
+            return None
+        workflow = read_registration(self._blobs, start.register.workflow)
+        request = request_for(workflow, start.event, payload, workflow.inputs)
+        carried = sealed_anew(workflow, request, start.author, self._key, state)
+        return planned(request, start.register.source, self._blobs, carried, state, start.occasion)
+
+    def _payload(self, start: StartWorkflow, state: State) -> Mapping[str, Json]:
+        if start.event == SCHEDULE or start.plan is None:
+            return {"schedule": start.subject}
+        if self._cause is None or self._cause[0] != start.plan:
+            self._cause = start.plan, decode_submission_untrusted(self._blobs.content(start.plan)).git
+        return run_event(start, state, self._cause[1])
+
+
+def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
+    """The workflow in a blob that is here. Raises BadMessage."""
+    return decode_registration_untrusted(blobs.content(cid))
+
+
+def sealed_anew(
+    workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, state: State
+) -> SentValues:
+    """The values with which `author` registered the workflow, for a run that the holder of `key` submits now.
+
+    Those of environments that are closed to the run are left out.
+
+    Raises NotSealedForUs where this peer has joined since: another one has to start the run.
+    """
+    access = access_of(workflow.environments, request.event, request.payload, request.git)
+    variables = access.variables(workflow.variables)
+    values = access.secrets(open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {})
+    if not values:
+        return SentValues(variables, rules=workflow.environments)
+    workers = [peer for peer in state.members if state.authority.may(peer, "work")]
+    sealed = seal(values, key.peer_id, workers, secrets.token_bytes(RANDOM_BYTES))
+    return SentValues(variables, sealed, workflow.environments)
+
+
+def request_for(
+    workflow: RegisteredWorkflow, event: str, payload: Mapping[str, Json], inputs: Mapping[str, str]
+) -> SubmitRequest:
+    """A run of the workflow for an event, as if the user had submitted it."""
+    request = SubmitRequest(
+        file=workflow.file,
+        text=workflow.text,
+        event=event,
+        payload=payload,
+        inputs=inputs,
+        priority=workflow.priority,
+        placement=workflow.placement,
+        care=workflow.care,
+        retries=workflow.retries,
+        git=workflow.git,
+        files=workflow.files,
+    )
+    return with_event_facts(request)
+
+
+def run_event(start: StartWorkflow, state: State, git: Mapping[str, str]) -> dict[str, Json]:
+    """`github.event` of `workflow_run`, for the run that `start` speaks of; its submission has the facts `git`.
+
+    Raises NotFound where its submitter turned out to be nobody. Source: docs.github.com, "Webhook events and payloads".
+    """
+    run = state.run(RunId(start.subject))
+    if run is None or run.submission is None:
+        raise NotFound(f"no run {start.subject}")
+    op, header = run.submission.op, run.submission.header
+    completed = start.action == "completed"
+    told: dict[str, Json] = {
+        "id": run.id,
+        "name": op.workflow,
+        "event": op.event,
+        "status": RUN_STATUSES[start.action],
+        "conclusion": run.status(state.authority) if completed else None,
+        "head_branch": git.get("ref_name", ""),
+        "head_sha": git.get("sha", ""),
+        "run_attempt": attempt_of(run),
+        "created_at": rfc3339(header.time_ms),
+        "actor": {"login": header.author, "type": "User"},
+    }
+    return {"action": start.action, "workflow_run": told, "workflow": {"name": op.workflow}}

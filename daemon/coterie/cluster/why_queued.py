@@ -1,0 +1,149 @@
+"""Tells in words why nobody has claimed a task yet."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from coterie.cluster.views import ObstacleView
+from coterie.formats.humanize import NAMES_MAX, listed
+from coterie.sandbox.processes.limits import size_text
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.identity import PeerId
+from coterie_protocols.policy import TaskFacts
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task import TaskView
+from coterie_protocols.scheduling.workers import Tags, is_for_workers, tags_of
+from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
+
+TAKES_NONE: Final = "takes no jobs: see `coterie status` there"
+
+
+def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
+    """The reasons why the members that work do not run a task; empty if one of them may, or if none takes any task.
+
+    Empty also for tasks for workers, which may come and go at any time.
+    """
+    if is_for_workers(run):
+        return ()
+    told = list[tuple[PeerId, str]]()
+    for peer, why in refusal_by_each(spec, replica, run):
+        candidates = replica.scheduler.candidates
+        if not why and (candidates.slots_of(peer) or candidates.drains(peer)):
+            return ()
+        told.append((peer, why or TAKES_NONE))
+    return obstacles(told) if any(why != TAKES_NONE for _, why in told) else ()
+
+
+def obstacles(told: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
+    """Puts those together of whom the same is told."""
+    alike = dict[str, list[PeerId]]()
+    for peer, why in told:
+        alike.setdefault(why, []).append(peer)
+    return tuple(ObstacleView(why, tuple(peers[:NAMES_MAX]), len(peers)) for why, peers in alike.items())
+
+
+def refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
+    """Each member that works, with why it may not run a task; empty for one that may."""
+    if gate_of(spec) is not None:
+        spec = replace(spec, labels=())  # they name approvers; those of the job come with the approval
+    facts = replica.scheduler.candidates.facts_of(run, spec)
+    return ((peer, _refusal_by(peer, spec, facts, replica, run)) for peer in _workers(replica))
+
+
+def _workers(replica: Replica) -> list[PeerId]:
+    return [peer for peer in replica.state.members if replica.state.authority.may(peer, "work")]
+
+
+def _refusal_by(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
+    assert run.submission is not None, "only submitted runs are shown"
+    candidates = replica.scheduler.candidates
+    lacking = [label for label in spec.labels if not candidates.offers(peer, frozenset((label.lower(),)))]
+    if lacking:
+        heard = peer == replica.me or replica.presence.sighting(peer).announcement is not None
+        return f"{'does not offer' if heard else 'is away, and joined without'} {', '.join(lacking)}"
+    why = candidates.refusal_by(peer, facts)
+    full = replica.scheduler.claimer.limits_at(peer, run.submission.header.author, DISK)
+    return f"policy: {why}" if why else limits_in_words(full)
+
+
+def limits_in_words(reached: Iterable[MemberUsage]) -> str:
+    """The limits that a member has reached on a machine; empty where there are none."""
+    return ", ".join(map(_limit_in_words, reached))
+
+
+def _limit_in_words(reached: MemberUsage) -> str:
+    if reached.limit == DISK:
+        return f"{size_text(reached.used)} of the {size_text(reached.most)} that it keeps for one member are used"
+    return f"{reached.used:,} tasks are {reached.limit}, and one member may have {reached.most:,}"
+
+
+def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool = False) -> str:
+    """Says why an open task is not claimed, as far as this peer can tell."""
+    if not view.ready:
+        return ""
+    assert run.submission is not None, "only submitted runs are shown"
+    if (tags := tags_of(run.submission.op)) is not None:
+        return _worker_awaited(tags, view, replica, run)
+    wanted = frozenset(label.lower() for label in view.spec.labels)
+    workers = _workers(replica)
+    if not workers:
+        return "no member of the coterie may work: invite one with the role `work`"
+    if not any(replica.scheduler.candidates.offers(peer, wanted) for peer in workers):
+        return f"no member offers the labels {', '.join(view.spec.labels)}"
+    if is_refused:
+        return f"no member may run it: see `coterie workflow explain {run.id}`"
+    willing = [peer for peer, why in refusal_by_each(view.spec, replica, run) if not why]
+    return _why_they_wait(willing, replica, run)
+
+
+def _why_they_wait(willing: Sequence[PeerId], replica: Replica, run: Run) -> str:
+    """Says why none of the members that may run a task has begun it; empty where one is about to."""
+    candidates, name_of = replica.scheduler.candidates, replica.scheduler.name_of
+    taking = [peer for peer in willing if candidates.slots_of(peer)]
+    if not taking:
+        draining = [name_of(peer) for peer in willing if candidates.drains(peer)]
+        if draining:
+            return f"{listed(draining)} could run it, but takes nothing new: see `coterie status` there"
+        return "no fitting member takes jobs: see `coterie status` on each"
+    here = [peer for peer in taking if peer == replica.me or replica.presence.alive(peer)]
+    busy = _why_busy(here, replica, run) if here else "the members that may run it are away"
+    away = [name_of(peer) for peer in taking if peer not in here] if busy else []
+    return f"{busy}{'; away' if here else ''}: {listed(away)}" if away else busy
+
+
+def _why_busy(here: Sequence[PeerId], replica: Replica, run: Run) -> str:
+    """Says why these members, which are there, take no more now."""
+    assert run.submission is not None, "only submitted runs are shown"
+    scheduler, submission = replica.scheduler, run.submission
+    if scheduler.candidates.alone() and scheduler.candidates.needs_company(submission.op.care != "normal"):
+        return "starts only while another member is in reach"
+    slots = scheduler.claimer.free_slots()
+    free = [peer for peer in here if slots.get(peer, 0) > 0]
+    if not free:
+        whose = scheduler.name_of(here[0]) if len(here) == 1 else f"the {len(here)} fitting members"
+        return f"all slots of {whose} are taken"
+    if all(scheduler.claimer.limits_at(peer, submission.header.author, RUNNING) for peer in free):
+        return "the machines with free slots already run as many tasks of this submitter as they allow"
+    if run.id in scheduler.claimer.unfit:
+        return f"another member has to run it: {scheduler.claimer.unfit[run.id]}"
+    return ""
+
+
+def _worker_awaited(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
+    """Names the worker that a task waits for."""
+    candidates, name_of = replica.scheduler.candidates, replica.scheduler.name_of
+    here = [peer for peer in replica.state.members if peer == replica.me or replica.presence.alive(peer)]
+    fitting = [peer for peer in here if candidates.has_worker(peer, tags, free=True)]
+    facts = candidates.facts_of(run, view.spec)
+    refused = {peer: why for peer in fitting if (why := candidates.refusal_by(peer, facts))}
+    if fitting and len(refused) < len(fitting):
+        free = [name_of(peer) for peer in fitting if peer not in refused]
+        return f"waits to be claimed by a worker on {listed(free)}"
+    if refused:
+        return "; ".join(f"{name_of(peer)} has a worker, and a policy: {why}" for peer, why in refused.items())
+    if busy := [name_of(peer) for peer in here if candidates.has_worker(peer, tags)]:
+        return f"waits for a worker: those on {listed(busy)} are busy"
+    wanted = "".join(f" --tag {tag}" for tag in sorted(tags))
+    return f"waits for a worker, and there is none: coterie task next --wait{wanted}"

@@ -1,0 +1,101 @@
+"""Describes the pushes between two looks at a repository as GitHub does: `github.event` of a push.
+
+Source: docs.github.com, "Webhook events and payloads", push; "Workflow syntax", git diff comparisons.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from coterie.forge.repositories.git import Repository, Unreadable
+from coterie.forge.repositories.watch_list import PATH_CHARS_MAX, REFS_MAX
+from coterie.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, COMMITS_TOLD_MAX, NOTHING, commit_in
+from coterie_protocols.workflow.model import Json
+
+EMPTY_TREE: Final = "4b825dc642cb6eb9a060e54bf8d69288fbee4904"
+TAGS_AT_ONCE_MAX: Final = 3
+"""More tags at once start nothing: somebody fetched the history of a repository."""
+BRANCH: Final = "refs/heads/"
+TAG: Final = "refs/tags/"
+
+Refs = Mapping[str, str]
+"""Commits by ref."""
+
+
+@dataclass(frozen=True, slots=True)
+class Push:
+    """A branch or tag that has another commit than before; `changed` is None where the paths are not known."""
+
+    ref: str
+    before: str
+    after: str
+    payload: Mapping[str, Json]
+    changed: tuple[str, ...] | None
+
+
+async def read_refs(repository: Repository) -> Refs:
+    """The commits of all branches and tags. Raises Unreadable, also where they are too many to watch."""
+    form = "%(refname)%00%(objectname)%00%(*objectname)"
+    listed = await repository.ask("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={form}", BRANCH, TAG)
+    refs = await trio.to_thread.run_sync(_refs_in, listed)  # it may take long
+    if len(refs) > REFS_MAX:
+        raise Unreadable(f"it has more than {REFS_MAX} branches and tags", "delete old ones, or watch a clone of less")
+    return refs
+
+
+def _refs_in(listed: str) -> Refs:
+    refs = (line.split("\0") for line in listed.split("\n") if line)
+    return {ref: peeled or object_ for ref, object_, peeled in refs if len(ref) <= PATH_CHARS_MAX}
+
+
+def moved(old: Refs, new: Refs) -> Iterator[str]:
+    """The refs that were pushed to; of those that are gone nothing is left to run."""
+    pushed = [ref for ref, commit in new.items() if old.get(ref) != commit]
+    tags = [ref for ref in pushed if ref.startswith(TAG)]
+    yield from (ref for ref in pushed if ref.startswith(BRANCH))
+    yield from tags if len(tags) <= TAGS_AT_ONCE_MAX else ()
+
+
+async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> Push:
+    """The push to `ref`. Raises Unreadable."""
+    before, after = old.get(ref, NOTHING), new[ref]
+    created = before == NOTHING or await repository.find("cat-file", "-t", before) is None
+    known = "\n".join(f"^{commit}" for commit in dict.fromkeys(old.values() if created else [before]))
+    # Some of what was there before may have been pruned since.
+    fresh = await repository.ask(
+        "rev-list", "--topo-order", "--ignore-missing", f"--max-count={COMMITS_MAX + 1}", after, "--stdin", stdin=known
+    )
+    commits = fresh.split()
+    told = [await read_commit(repository, commit) for commit in reversed(commits[:COMMITS_TOLD_MAX])]
+    forced = not created and await repository.find("rev-list", "--max-count=1", before, f"^{after}") is not None
+    payload: dict[str, Json] = {
+        "ref": ref,
+        "before": before,
+        "after": after,
+        "created": created,
+        "deleted": False,
+        "forced": forced,
+        "base_ref": None,
+        "commits": [*told],
+        "head_commit": await read_commit(repository, after),
+    }
+    changed = None if len(commits) > COMMITS_MAX else await _changed(repository, before, after, created, commits)
+    return Push(ref, before, after, payload, changed)
+
+
+async def _changed(
+    repository: Repository, before: str, after: str, created: bool, commits: list[str]
+) -> tuple[str, ...]:
+    """The paths that differ between two commits; a new branch is compared with what its oldest commit grew from."""
+    if created:
+        base = await repository.find("rev-parse", "--verify", "-q", f"{commits[-1]}^") if commits else after
+        before = base or EMPTY_TREE
+    names = await repository.ask("diff", "--name-only", "--no-renames", "--no-ext-diff", "-z", before, after, "--")
+    return tuple(name for name in names.split("\0") if name)
+
+
+async def read_commit(repository: Repository, commit: str) -> dict[str, Json]:
+    """A commit as payloads name it."""
+    return commit_in(await repository.ask("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--"))

@@ -1,0 +1,1 @@
+"""Text and file formats that several features share: logs, artifacts, sizes and durations."""

@@ -1,0 +1,1 @@
+"""Notifications, pings, alert metrics and health checks."""

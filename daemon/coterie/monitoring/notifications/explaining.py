@@ -1,0 +1,101 @@
+"""Finds out why the jobs of a run failed: the step, the error that it pointed out with its file, or its last lines."""
+
+import re
+import shlex
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from coterie.cluster.failed_steps import error_in, failed_step, shortened
+from coterie.cluster.interface import Daemon
+from coterie.cluster.view_building import RUN_CHARS_SHOWN
+from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+from coterie.formats.lines import COMMANDS, DIRECTIONS
+from coterie.formats.log_lines import lines_of_step
+from coterie.monitoring.notifications.notification import JOBS_MAX, FailedJob, ToldChange
+from coterie.monitoring.notifications.result_changes import ResultChange
+from coterie_protocols.errors import UserError
+from coterie_protocols.identity import PeerId
+
+LINES_MAX: Final = 8
+LINE_CHARS_MAX: Final = 300
+TEXT_CHARS_MAX: Final = 500
+STEP_CHARS_MAX: Final = 60
+"""A step without a name is called as the script that it runs."""
+LOG_WAIT_S: Final = 5.0
+"""The time for a log that another machine has: a message comes without its lines rather than late."""
+END_BYTES: Final = 64 * 1024
+"""The end of a log that is searched."""
+_MARK: Final = re.compile(r"##\[\w+\]")
+_NO_TEXT: Final = re.compile(f"{COMMANDS}|{DIRECTIONS}")
+
+
+@dataclass(frozen=True, slots=True)
+class Explainer:
+    """Reads the runs of `daemon`; `name_of` has the names of its members."""
+
+    daemon: Daemon
+    name_of: Callable[[PeerId], str]
+
+    async def explained(self, change: ResultChange) -> ToldChange:
+        """Explains a change. Raises UserError where the run is forgotten."""
+        run = self.daemon.run(change.run)
+        failed = [job for job in run.jobs if job.status == "failure"] if change.result == "failed" else []
+        steps = await self.daemon.steps(run.run, summaries=False) if failed else ()
+        short = run.run[:RUN_CHARS_SHOWN]
+        return ToldChange(
+            result=change.result,
+            title=one_line(run.workflow),
+            workflow=one_line(change.subject.workflow),
+            repository=one_line(change.subject.repository),
+            ref=one_line(change.subject.ref),
+            event=one_line(run.event),
+            run=run.run,
+            ended_at=run.ended_at,
+            command=f"coterie status {short}",
+            jobs=tuple([await self._job(run, job, steps) for job in failed[:JOBS_MAX]]),
+            jobs_left_out=max(0, len(failed) - JOBS_MAX),
+        )
+
+    async def _job(self, run: RunView, job: JobView, steps: Sequence[JobStepsView]) -> FailedJob:
+        step = failed_step(job.id, steps)
+        error = None if step is None else error_in(step)
+        lines = await self._last_lines(run, job, step) if step is not None and error is None else ()
+        name = one_line(job.id)
+        return FailedJob(
+            job=name,
+            machine=one_line(self.name_of(PeerId(job.peer))) if job.peer else "",
+            step="" if step is None else shortened(one_line(step.name), STEP_CHARS_MAX),
+            reason=one_line(error.message if error else step.reason if step else job.reason),
+            file=one_line(error.file) if error else "",
+            line=error.line if error else None,
+            lines=lines,
+            command=f"coterie logs {run.run[:RUN_CHARS_SHOWN]} {shlex.quote(name)}",
+        )
+
+    async def _last_lines(self, run: RunView, job: JobView, step: StepView) -> tuple[str, ...]:
+        log = bytearray()
+        with trio.move_on_after(LOG_WAIT_S):
+            try:
+                async with self.daemon.logs(run.run, job.id, None, -END_BYTES, follow=False) as chunks:
+                    async for chunk in chunks:
+                        log += chunk
+            except UserError:
+                return ()  # whoever has it is away, which the command for the whole log tells in full
+        prefix = f"{job.id} | " if run.placement == "run" else ""
+        printed = lines_of_step(log.decode(errors="replace").split("\n"), step.started_at, step.ended_at, prefix)
+        shown = [shortened(_MARK.sub("", plain(line), count=1), LINE_CHARS_MAX) for line in printed]
+        shown = [line for line in shown if line.strip() and line != step.reason]
+        return tuple(shown[-LINES_MAX:])
+
+
+def plain(text: str) -> str:
+    """The text without what would command a terminal or turn its direction, and without halves of letters."""
+    return _NO_TEXT.sub("", text).encode("utf-8", "replace").decode()
+
+
+def one_line(text: str) -> str:
+    """A name or a reason as one line, which may be cut."""
+    return shortened(" ".join(plain(text).split()), TEXT_CHARS_MAX)

@@ -1,0 +1,1 @@
+"""Process supervision and isolation for jobs and engine steps."""

@@ -1,0 +1,217 @@
+"""Unpacks source trees, and trusts none of them.
+
+Both ends are ours, so the reader takes only what the writer (`tree.py`) makes: files, symlinks, and POSIX (pax)
+headers for long or non-ASCII names. Format: POSIX.1-2001, section "pax Interchange Format".
+"""
+
+import os
+import stat
+from collections.abc import Callable, Container, Iterator
+from dataclasses import dataclass
+from itertools import dropwhile
+from pathlib import Path, PurePosixPath
+from typing import BinaryIO
+
+from coterie.source.history import FACTS, PACK
+from coterie.source.work_tree import BYTES_MAX, FILES_MAX
+from coterie_protocols.errors import BadMessage
+
+PATH_BYTES_MAX = 4096
+HISTORY: frozenset[str] = frozenset((FACTS, PACK))
+_BLOCK = 512
+_CHUNK_BYTES = 1024 * 1024
+_PAX_BYTES_MAX = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    name: str
+    kind: str
+    size: int
+    mode: int
+    target: str
+
+
+def unpack_source(
+    tar: Path,
+    dest: Path,
+    files_max: int = FILES_MAX,
+    bytes_max: int = BYTES_MAX,
+    checkpoint: Callable[[], None] = lambda: None,
+    only: Container[str] | None = None,
+) -> int:
+    """Unpacks the tar file, or `only` the files of these names, into the folder `dest`, and returns their number.
+
+    Existing files are replaced.
+    Symlinks are made last, so that nothing is written through one. `checkpoint` is called before each file, and
+    may raise to stop. Raises BadMessage for whatever `pack_source` would not have written.
+    """
+    links: list[_Entry] = []
+    count = total = 0
+    dest.mkdir(parents=True, exist_ok=True)
+    with tar.open("rb") as file:
+        for entry in _entries(file):
+            if entry.name in HISTORY or (only is not None and entry.name not in only):
+                _skip(file, entry)
+                continue
+            count += 1
+            total += entry.size
+            if count > files_max or total > bytes_max:
+                raise BadMessage(f"source tree: more than {files_max} files or {bytes_max} bytes")
+            checkpoint()
+            match entry.kind:
+                case "0":
+                    _unpack_file(file, dest / entry.name, entry)
+                case "2":
+                    links.append(entry)
+                case _:
+                    raise BadMessage(f"source tree: {entry.name!r} is neither file nor symlink")
+    _check_links(links)
+    for entry in links:
+        _make_way(dest / entry.name)
+        (dest / entry.name).symlink_to(entry.target)
+    return count
+
+
+def unpack_history(tar: Path, folder: Path) -> None:
+    """Puts what git must know of the tree into the new `folder`, as `facts` and `pack`, so far as the tar has them.
+
+    Raises BadMessage.
+    """
+    found: set[str] = set()
+    with tar.open("rb") as file:
+        for entry in _entries(file):
+            if entry.name not in HISTORY or entry.name in found:
+                _skip(file, entry)
+                continue
+            found.add(entry.name)
+            _unpack_file(file, folder / PurePosixPath(entry.name).name, entry)
+
+
+def _skip(file: BinaryIO, entry: _Entry) -> None:
+    file.seek(entry.size + -entry.size % _BLOCK, os.SEEK_CUR)
+
+
+def _check_links(links: list[_Entry]) -> None:
+    taken = {entry.name for entry in links}
+    for entry in links:
+        if not stays_inside(entry.name, entry.target):
+            raise BadMessage(f"source tree: the symlink {entry.name!r} leaves the tree")
+        if any(str(parent) in taken for parent in PurePosixPath(entry.name).parents):
+            raise BadMessage(f"source tree: {entry.name!r} lies behind a symlink")
+
+
+def _unpack_file(file: BinaryIO, path: Path, entry: _Entry) -> None:
+    _make_way(path)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
+        rest = entry.size
+        while rest:
+            chunk = file.read(min(rest, _CHUNK_BYTES))
+            if not chunk:
+                raise BadMessage(f"source tree: ends inside {entry.name!r}")
+            out.write(chunk)
+            rest -= len(chunk)
+        os.fchmod(out.fileno(), entry.mode | stat.S_IRUSR | stat.S_IWUSR)
+    file.seek(-entry.size % _BLOCK, os.SEEK_CUR)
+
+
+def _make_way(path: Path) -> None:
+    """Folders above `path`, and nothing at it. A file where a folder must be is the archive's fault."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.unlink(missing_ok=True)
+    except (FileExistsError, NotADirectoryError, IsADirectoryError):
+        raise BadMessage(f"source tree: {path.name!r} stands where another entry does") from None
+
+
+def _entries(file: BinaryIO) -> Iterator[_Entry]:
+    """The entries in order; the consumer leaves the file behind each entry's content."""
+    extended: dict[str, str] = {}
+    while True:
+        block = file.read(_BLOCK)
+        if not block or block == bytes(_BLOCK):
+            return
+        entry = _header(block, extended)
+        if block[156:157] == b"x":
+            extended = _pax(file, entry.size)
+            continue
+        extended = {}
+        if entry.name not in HISTORY or entry.kind != "0":
+            _check_name(entry.name)
+        yield entry
+
+
+def _header(block: bytes, extended: dict[str, str]) -> _Entry:
+    if len(block) < _BLOCK or block[257:262] != b"ustar":
+        raise BadMessage("source tree: not a tar file of this format")
+    if sum(block[:148]) + 8 * 32 + sum(block[156:]) != _octal(block[148:156]):
+        raise BadMessage("source tree: a header has a wrong checksum")
+    prefix, name = _text(block[345:500]), _text(block[:100])
+    full = f"{prefix}/{name}" if prefix else name
+    kind = chr(block[156])
+    size = _octal(block[124:136]) if kind in "0x" else 0
+    if kind == "0" and "size" in extended:
+        size = _decimal(extended["size"])
+    return _Entry(
+        name=extended.get("path", full),
+        kind=kind,
+        size=size,
+        mode=_octal(block[100:108]) & 0o777,
+        target=extended.get("linkpath", _text(block[157:257])),
+    )
+
+
+def _pax(file: BinaryIO, size: int) -> dict[str, str]:
+    """The records `LENGTH KEY=VALUE\\n` of an extended header."""
+    if size > _PAX_BYTES_MAX:
+        raise BadMessage("source tree: an extended header is too long")
+    data = file.read(size)
+    file.seek(-size % _BLOCK, os.SEEK_CUR)
+    found: dict[str, str] = {}
+    while data:
+        digits, blank, _ = data.partition(b" ")
+        length = _decimal(digits.decode("ascii", "replace"))
+        record = data[len(digits) + 1 : length - 1]
+        key, equals, value = record.partition(b"=")
+        if not blank or not equals or length > len(data) or length <= len(digits) + 1:
+            raise BadMessage("source tree: a broken extended header")
+        found[key.decode("utf-8", "replace")] = os.fsdecode(value)
+        data = data[length:]
+    return found
+
+
+def _check_name(name: str) -> None:
+    parts = name.split("/")
+    if len(os.fsencode(name)) > PATH_BYTES_MAX or "\0" in name or not set(parts).isdisjoint(("", ".", "..", ".git")):
+        raise BadMessage(f"source tree: {name[:200]!r} is not a path inside it")
+
+
+def _text(field: bytes) -> str:
+    return os.fsdecode(field.split(b"\0", 1)[0])
+
+
+def _octal(field: bytes) -> int:
+    digits = field.strip(b" \0")
+    if not set(digits) <= set(b"01234567"):
+        raise BadMessage("source tree: a broken number in a header")
+    return int(digits or b"0", 8)
+
+
+def _decimal(text: str) -> int:
+    if not text.isascii() or not text.isdigit() or len(text) > 15:
+        raise BadMessage("source tree: a broken number in an extended header")
+    return int(text)
+
+
+def stays_inside(name: str, target: str) -> bool:
+    """Does a symlink `name` to `target` point into its tree?
+
+    `..` may only lead: the folders above a link are real ones, but further on a name may be a symlink itself, and
+    what `..` means behind it cannot be read from the text.
+    """
+    if not target or target.startswith("/") or "\0" in target:
+        return False
+    parts = target.split("/")
+    down = list(dropwhile(lambda part: part == "..", parts))
+    return ".." not in down and len(parts) - len(down) < len(PurePosixPath(name).parts)

@@ -1,0 +1,140 @@
+"""Deliveries of webhooks: only signed ones count, each once."""
+
+import hashlib
+import hmac
+import json
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+import httpx
+import pytest
+import trio
+import trio.testing
+
+from coterie.forge.sync.webhook import Webhook, is_signed
+from coterie.runner.service.http import STRANGER_S_MAX, STRANGERS_MAX, HttpRequest, RequestRefused
+
+SECRET = b"It's a Secret to Everybody"
+PUSH = {"ref": "refs/heads/main", "repository": {"full_name": "acme/app"}}
+
+
+def signature(body: bytes, secret: bytes = SECRET) -> str:
+    return hmac.new(secret, body, hashlib.sha256).hexdigest()
+
+
+def delivery(payload: object, number: int = 1, event: str = "push", **headers: str) -> tuple[bytes, dict[str, str]]:
+    body = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
+    signed = {"x-hub-signature-256": f"sha256={signature(body)}", "x-github-event": event}
+    return body, {**signed, "x-github-delivery": str(number), **headers}
+
+
+def request(body: bytes, headers: Mapping[str, str], method: str = "POST") -> HttpRequest:
+    async def chunks() -> AsyncIterator[bytes]:
+        yield body[:5]
+        yield body[5:]
+
+    return HttpRequest(method, "/", {}, headers, chunks())
+
+
+async def forget(_: Mapping[str, Any]) -> None:
+    raise AssertionError("nobody serves these")
+
+
+def test_the_signature_is_that_of_githubs_own_example() -> None:
+    right = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17"
+    assert is_signed(SECRET, {"x-hub-signature-256": f"sha256={right}"}, b"Hello, World!")
+    assert is_signed(SECRET, {"x-gitea-signature": right}, b"Hello, World!")
+    assert not is_signed(SECRET, {"x-hub-signature-256": f"sha256={right}"}, b"Hello, World")
+    assert not is_signed(SECRET, {"x-hub-signature-256": "sha256=é"}, b"Hello, World!")
+    assert not is_signed(SECRET, {}, b"Hello, World!")
+
+
+@pytest.mark.parametrize(
+    ("payload", "headers", "method", "status"),
+    [
+        (PUSH, {"x-hub-signature-256": ""}, "POST", 401),
+        (PUSH, {"x-hub-signature-256": f"sha256={signature(b'x')}"}, "POST", 401),
+        (PUSH, {}, "GET", 401),
+        (b"payload=%7B%7D", {}, "POST", 400),
+        (b"[]", {}, "POST", 400),
+        ({"repository": "acme/app"}, {}, "POST", 400),
+    ],
+)
+async def test_what_is_not_signed_or_no_push_is_refused(
+    payload: object, headers: dict[str, str], method: str, status: int
+) -> None:
+    hook = Webhook(SECRET, forget, lambda: 1)
+    body, told = delivery(payload, **headers)
+    with pytest.raises(RequestRefused) as refused:
+        await hook.answer(request(body, told, method))
+    assert refused.value.status == status
+
+
+async def test_each_push_is_handed_on_once_over_the_network() -> None:
+    pushed: list[Any] = []
+    arrived = trio.Event()
+
+    async def note(payload: Mapping[str, Any]) -> None:
+        pushed.append(payload)
+        arrived.set()
+
+    hook = Webhook(SECRET, note, lambda: 7)
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(hook.run, "127.0.0.1", 0)
+        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http:
+            for number, event in ((1, "push"), (1, "push"), (2, "ping")):
+                body, headers = delivery(PUSH, number, event)
+                answer = await http.post("/", content=body, headers=headers)
+                assert answer.status_code == 202
+            assert (await http.post("/", content=b"{}")).status_code == 401
+        with trio.fail_after(5):
+            await arrived.wait()
+        nursery.cancel_scope.cancel()
+    assert pushed == [PUSH]
+    assert (hook.taken, hook.refused, hook.last_ms) == (3, 1, 7)
+
+
+async def is_hung_up(stream: trio.SocketStream) -> bool:
+    async with stream:
+        try:
+            return await stream.receive_some() == b""
+        except trio.BrokenResourceError:
+            return True
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        b"POST //[ HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n",
+        b"POST http://[x]:y/ HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n",
+        b"POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n",
+        b"HEAD /?a=%ff%00 HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n",
+        b"CONNECT a:1 HTTP/1.1\r\nhost: a\r\n\r\n",
+        b"\0\r\n\r\n",
+    ],
+)
+async def test_nonsense_costs_a_stranger_the_connection_and_nobody_else(said: bytes) -> None:
+    hook = Webhook(SECRET, forget, lambda: 1)
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(hook.run, "127.0.0.1", 0)
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stranger:
+            await stranger.send_all(said)
+            await stranger.send_eof()
+            with trio.fail_after(10):
+                while await stranger.receive_some():
+                    pass
+        async with httpx.AsyncClient() as http:
+            assert (await http.post(f"http://127.0.0.1:{port}/", content=b"{}")).status_code == 401
+        nursery.cancel_scope.cancel()
+
+
+async def test_strangers_that_say_nothing_are_shown_the_door(mock_clock: trio.testing.MockClock) -> None:
+    hook = Webhook(SECRET, forget, lambda: 1)
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(hook.run, "127.0.0.1", 0)
+        strangers = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(STRANGERS_MAX)]
+        await trio.testing.wait_all_tasks_blocked(0.05)
+        assert await is_hung_up(await trio.open_tcp_stream("127.0.0.1", port)), "there is no place left"
+        mock_clock.jump(STRANGER_S_MAX + 1)
+        assert [await is_hung_up(stranger) for stranger in strangers] == [True] * STRANGERS_MAX
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,75 @@
+"""Owners and hosts as people write them, and the addresses of their APIs."""
+
+import httpx
+import pytest
+
+from coterie.forge.answers import Unreachable
+from coterie.forge.hosts import read_host, read_owner, recognised
+from coterie_protocols.errors import UserError
+
+
+@pytest.mark.parametrize(
+    ("text", "shown", "api", "graphql"),
+    [
+        ("acme", "github.com/acme", "https://api.github.com", "https://api.github.com/graphql"),
+        ("@acme", "github.com/acme", "https://api.github.com", "https://api.github.com/graphql"),
+        ("github.com/acme/", "github.com/acme", "https://api.github.com", "https://api.github.com/graphql"),
+        ("https://github.com/acme", "github.com/acme", "https://api.github.com", "https://api.github.com/graphql"),
+        ("acme.ghe.com/team", "acme.ghe.com/team", "https://api.acme.ghe.com", "https://api.acme.ghe.com/graphql"),
+        (
+            "git.example.org/a",
+            "git.example.org/a",
+            "https://git.example.org/api/v3",
+            "https://git.example.org/api/graphql",
+        ),
+        ("codeberg.org/acme", "codeberg.org/acme", "https://codeberg.org/api/v1", ""),
+        ("http://[::1]:3000/a", "[::1]:3000/a", "http://[::1]:3000/api/v3", "http://[::1]:3000/api/graphql"),
+    ],
+)
+def test_an_owner_is_read_as_people_write_it(text: str, shown: str, api: str, graphql: str) -> None:
+    owner = read_owner(text, {})
+    assert (str(owner), owner.host.api, owner.host.graphql) == (shown, api, graphql)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "/", "acme/app", "a b", "https://", "ftp://host/a", "https://me:pw@host/a", "a;b"]
+)
+def test_what_names_no_owner_is_refused_with_examples(text: str) -> None:
+    with pytest.raises(UserError) as refused:
+        read_owner(text, {})
+    assert refused.value.hint
+
+
+def test_the_variables_of_githubs_own_tools_move_the_api() -> None:
+    told = {"GITHUB_API_URL": "http://127.0.0.1:9/api/v3/"}
+    assert read_owner("acme", told).host.api == "http://127.0.0.1:9/api/v3"
+    assert read_owner("acme", told).host.graphql == "http://127.0.0.1:9/api/graphql"
+    assert read_owner("git.example.org/acme", told).host.api == "https://git.example.org/api/v3"
+    assert read_host("", {"GH_HOST": "git.example.org"}).name == "git.example.org"
+
+
+@pytest.mark.parametrize(
+    ("version", "kind", "api"),
+    [
+        ("1.27.0", "gitea", "https://git.example.org/api/v1"),
+        ("11.0.3+gitea-1.22.0", "forgejo", "https://git.example.org/api/v1"),
+        (None, "github", "https://git.example.org/api/v3"),
+    ],
+)
+async def test_an_unknown_host_says_which_software_it_is(version: str | None, kind: str, api: str) -> None:
+    def answer(request: httpx.Request) -> httpx.Response:
+        assert "authorization" not in request.headers
+        return httpx.Response(200, json={"version": version}) if version else httpx.Response(404)
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
+        host = await recognised(read_host("git.example.org", {}), http)
+    assert (host.kind, host.api, host.is_assumed) == (kind, api, False)
+
+
+async def test_a_host_without_an_answer_is_told_with_its_address() -> None:
+    def answer(request: httpx.Request) -> httpx.Response:
+        raise httpx.ConnectError("", request=request)
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
+        with pytest.raises(Unreachable, match="cannot be reached: ConnectError"):
+            await recognised(read_host("git.example.org", {}), http)

@@ -1,0 +1,136 @@
+"""Reports reach the double of GitHub, which checks them by GitHub's own description."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import httpx
+import pytest
+from Crypto.PublicKey import RSA
+
+from coterie.cluster.views import JobStepsView, StepView
+from coterie.forge.answers import ApiError
+from coterie.forge.app_key import read_app_key
+from coterie.forge.hosts import Owner, read_host
+from coterie.forge.reporting.accounts import Accounts
+from coterie.forge.reporting.reports import Commit, reports_of
+from coterie.forge.reporting.senders import Finding
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.step_records import Annotation
+from daemon.forge.test_reporting_reports import JOB, RUN
+from support.github_double.double import GitHubDouble
+
+SHA = "a" * 40
+FAILED = replace(JOB, status="failure", reason="step 2 failed")
+LINT = Annotation("error", "unused import", file="src/app.py", line=12)
+
+
+@pytest.fixture
+def github():
+    double = GitHubDouble()
+    double.world.push("acme/app", {"a": "b"})
+    yield double
+    assert double.faults == []
+
+
+@pytest.fixture
+def repo(github):
+    return github.world.repos["acme/app"]
+
+
+@asynccontextmanager
+async def accounts(github, app=None, **environment):
+    variables = {**github.environment(), **environment}
+    host = replace(read_host(github.url, variables), name="github.com")
+    async with httpx.AsyncClient(transport=github.transport(), headers={"User-Agent": "test"}) as http:
+        yield Accounts(http, {"GH_TOKEN": "token", **environment}, app), Owner(host, "acme")
+
+
+def finding(job=JOB, *annotations, run=RUN):
+    commit = Commit("github.com", "acme/app", SHA, "acme/app:.github/workflows/ci.yml")
+    times = ("2026-05-04T10:00:00.000Z",) * 2
+    steps = [JobStepsView(job.id, (StepView(1, "lint", "failure", "failure", *times, "", annotations, None),), "")]
+    run = replace(run, jobs=(job,), status=job.status if job.ended_at else "running", ended_at=job.ended_at)
+    return Finding(run, commit, reports_of(run, commit, {}), steps)
+
+
+async def send(using, finding):
+    accounts, owner = using
+    sender = await accounts.sender_for(owner, finding.commit)
+    await sender.send(finding)
+
+
+async def test_a_status_is_sent_once_and_again_when_it_changes(github, repo, autojump_clock):
+    async with accounts(github) as using:
+        running = finding(replace(JOB, status="running", ended_at=None))
+        await send(using, running)
+        await send(using, running)
+        await send(using, finding())
+    assert [status["state"] for status in repo.statuses] == ["pending", "success"]
+    assert repo.statuses[0]["context"] == "coterie: ci.yml / test (3.12)"
+    assert repo.comments == []
+
+
+async def test_a_failure_links_to_a_comment_that_names_the_line(github, repo, autojump_clock):
+    async with accounts(github) as using:
+        await send(using, finding(FAILED, LINT))
+        await send(using, finding(replace(FAILED, reason="step 3 failed"), LINT))
+    [comment] = repo.comments
+    assert f"/acme/app/blob/{SHA}/src/app.py#L12" in comment["body"]
+    assert "step 3 failed" in comment["body"]
+    assert repo.statuses[-1]["target_url"] == comment["html_url"]
+
+
+async def test_a_token_that_may_not_comment_still_reports(github, repo, autojump_clock):
+    del github.routes["POST /repos/{owner}/{repo}/commits/{commit_sha}/comments"]  # answered by 404
+    async with accounts(github) as using:
+        await send(using, finding(FAILED, LINT))
+    assert [status["state"] for status in repo.statuses] == ["failure"]
+    assert "target_url" not in repo.statuses[0]
+
+
+@pytest.fixture
+def app(tmp_path):
+    file = tmp_path / "app.pem"
+    file.write_bytes(RSA.generate(1024).export_key())
+    return read_app_key("123", file, unix_ms)
+
+
+async def test_an_app_writes_checks_with_annotations_on_their_lines(github, repo, app, autojump_clock):
+    async with accounts(github, app) as using:
+        await send(using, finding(replace(JOB, status="queued", started_at=None, ended_at=None)))
+        await send(using, finding(FAILED, LINT, Annotation("notice", "no place")))
+    [check] = repo.checks
+    assert (check["status"], check["conclusion"]) == ("completed", "failure")
+    told = {"path": "src/app.py", "start_line": 12, "end_line": 12, "annotation_level": "failure"}
+    assert check["output"]["annotations"] == [{**told, "message": "unused import"}]
+
+
+async def test_more_annotations_than_github_takes_at_once_come_in_parts(github, repo, app, autojump_clock):
+    many = [replace(LINT, line=number) for number in range(1, 121)]
+    async with accounts(github, app) as using:
+        await send(using, finding(FAILED, *many))
+    sent = [call for call in github.asked if "/check-runs" in call.target and call.method != "GET"]
+    assert [call.method for call in sent] == ["POST", "PATCH", "PATCH"]
+    assert len(repo.checks[0]["output"]["annotations"]) == 20
+
+
+async def test_an_app_that_is_not_installed_is_named(github, repo, app, autojump_clock):
+    repo.apps = False
+    async with accounts(github, app) as using:
+        with pytest.raises(ApiError, match="not installed for acme/app"):
+            await send(using, finding())
+
+
+async def test_other_owners_are_not_reported_to(github, autojump_clock):
+    async with accounts(github) as (using, owner):
+        assert await using.sender_for(owner, Commit("github.com", "stranger/app", SHA, "x")) is None
+
+
+def test_a_file_without_a_private_key_is_refused(tmp_path):
+    file = tmp_path / "app.pem"
+    file.write_text("no key")
+    with pytest.raises(UserError, match="holds no private key"):
+        read_app_key("123", file, unix_ms)
+    with pytest.raises(UserError, match="cannot be read"):
+        read_app_key("123", tmp_path / "none", unix_ms)

@@ -1,0 +1,277 @@
+"""A hostile or broken step takes no more of its worker than the limits, and the log names the one it met."""
+
+import mmap
+import os
+import shlex
+import sys
+import time
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+import trio
+
+from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
+from coterie.sandbox.isolation.isolation import IsolationSettings, Limits
+from coterie.sandbox.processes.shared_memory import NoticedMemory, SharedMemory, places, segment_sizes
+from support.runner_tasks import QUICK, Bench, alive, number_in, one_job
+
+MIB = 1024**2
+LIMITS = Limits(memory=150 * MIB, processes=40, disk=20 * MIB, files=100)
+confined = pytest.mark.parametrize("level", ["host", "bwrap"])
+PYTHON = sys.executable
+
+
+def bench_of(folder: Path, level: str, limits: Limits = LIMITS) -> Bench:
+    """A runner with small limits."""
+    isolation = IsolationSettings(level)
+    env = passed_environment(os.environ)
+    return Bench(folder, RunnerSettings(env=env, grace=QUICK, isolation=isolation, job_limits=limits))
+
+
+async def failure(bench: Bench, script: str) -> str:
+    """Returns the reason for which a job with this step fails; a second step, which clears up, must still run."""
+    steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
+    result = await bench.run(bench.task(one_job(steps + "- run: echo cleared up\n  if: always()\n")), seconds=30)
+    assert result.status == "failure", bench.log.text
+    assert "cleared up" in bench.log.lines
+    return result.reason
+
+
+@confined
+async def test_a_fork_bomb(tmp_path: Path, level: str) -> None:
+    reason = await failure(bench_of(tmp_path, level), "for i in $(seq 100); do sleep 60 & done; wait")
+    assert "40 processes at a time, which is beyond its limit (job_processes)" in reason
+
+
+@confined
+async def test_a_memory_hog(tmp_path: Path, level: str) -> None:
+    hog = f"{PYTHON} -c 'x = bytearray(300_000_000); import time; time.sleep(60)'"
+    assert "The job used more than its 150 MiB of memory (job_memory)." in await failure(bench_of(tmp_path, level), hog)
+
+
+SEGMENT = "import ctypes; ctypes.CDLL(None).shmget(0, 4096, 0o1600)"
+SEGMENT_THAT_STAYS = f"""{PYTHON} - <<'END'
+import ctypes; libc = ctypes.CDLL(None); libc.shmat.restype = ctypes.c_void_p
+ctypes.memset(ctypes.c_void_p(libc.shmat(libc.shmget(0, 200_000_000, 0o1600), None, 0)), 1, 200_000_000)
+END"""
+FILE_THAT_STAYS = f"""head -c 80000000 /dev/zero >/dev/shm/x
+{PYTHON} -c 'x = bytearray(100_000_000); import time; time.sleep(60)'"""
+OWN_SHARED_MEMORY = ["bwrap", "landlock"] if os.geteuid() == 0 else ["bwrap"]
+SHARED = {
+    "a mapping": "import mmap; kept = mmap.mmap(-1, SIZE); kept[:] = bytes(SIZE)",
+    "a memfd": "import os; os.write(os.memfd_create('x'), bytes(SIZE))",
+    "a file without a name": """
+import tempfile; kept = tempfile.TemporaryFile(dir='/dev/shm'); kept.write(bytes(80_000_000))
+more = bytearray(SIZE // 2)""",
+    "a file": """
+import os; kept = open(f'/dev/shm/coterie-test-{os.getpid()}', 'wb', 0); kept.write(bytes(80_000_000))
+more = bytearray(SIZE // 2)""",
+    "a segment": """
+import ctypes; libc = ctypes.CDLL(None); libc.shmat.restype = ctypes.c_void_p
+id = libc.shmget(0, SIZE, 0o1600); place = libc.shmat(id, None, 0)
+libc.shmctl(id, 0, None)  # it goes with its last process
+ctypes.memset(ctypes.c_void_p(place), 1, SIZE)""",
+}
+
+
+@pytest.fixture
+def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A machine on which the supervisor has to look after memory."""
+    monkeypatch.setattr(ControlGroups, "one", lambda *_: nullcontext(ControlGroup()))
+
+
+@pytest.mark.usefixtures("no_groups")
+@pytest.mark.parametrize("level", ["host", "landlock", "bwrap"])
+@pytest.mark.parametrize("kind", SHARED)
+async def test_shared_memory_counts(tmp_path: Path, level: str, kind: str) -> None:
+    hog = f"{PYTHON} - <<'END'\nSIZE = 200_000_000\n{SHARED[kind]}\nimport time; time.sleep(60)\nEND"
+    reason = await failure(bench_of(tmp_path, level, Limits(memory=150 * MIB)), hog)
+    assert "The job used more than its 150 MiB of memory (job_memory)." in reason
+
+
+@pytest.mark.usefixtures("no_groups")
+@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
+@pytest.mark.parametrize("hog", [FILE_THAT_STAYS, SEGMENT_THAT_STAYS])
+async def test_shared_memory_that_no_process_uses_counts(tmp_path: Path, level: str, hog: str) -> None:
+    reason = await failure(bench_of(tmp_path, level, Limits(memory=150 * MIB)), f"{hog}\nsleep 60")
+    assert "The job used more than its 150 MiB of memory (job_memory)." in reason
+
+
+@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
+async def test_files_in_shared_memory_leave_room_for_processes(tmp_path: Path, level: str) -> None:
+    """Or a kernel that counts them would kill what supervises the job."""
+    bench = bench_of(tmp_path, level, Limits(memory=150 * MIB))
+    script = "if head -c 200000000 /dev/zero >/dev/shm/x; then exit 1; fi; stat -c %s /dev/shm/x"
+    assert (await bench.run_steps(f"- run: {script}")).status == "success", bench.log.text
+    assert bench.log.lines[-1] == str(86 * MIB)
+
+
+@pytest.mark.usefixtures("no_groups")
+@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
+async def test_shared_memory_ends_with_its_job(tmp_path: Path, level: str) -> None:
+    bench = bench_of(tmp_path, level)
+    script = f"ls -A /dev/shm; tail -n +2 /proc/sysvipc/shm; echo x >/dev/shm/x; {PYTHON} -c '{SEGMENT}'"
+    for _ in range(2):
+        assert (await bench.run_steps(f"- run: |\n    echo begin; {script}; echo end")).status == "success"
+        assert bench.log.lines[-2:] == ["begin", "end"]
+
+
+MACHINES_SHARED_MEMORY = ["host"] if os.geteuid() == 0 else ["host", "landlock"]
+
+
+@pytest.mark.parametrize("level", MACHINES_SHARED_MEMORY)
+async def test_what_a_job_has_in_the_machines_shared_memory_ends_with_it(tmp_path: Path, level: str) -> None:
+    name = f"coterie-test-{os.getpid()}"
+    script = f"""- run: |
+    {PYTHON} - <<'END' &
+    import ctypes, time
+    kept = open("/dev/shm/{name}", "w")
+    print("segment", ctypes.CDLL(None).shmget(0, 4096, 0o1600), flush=True)
+    open("ready", "w").close()
+    time.sleep(60)
+    END
+    until test -e ready; do sleep 0.01; done"""
+    bench = bench_of(tmp_path, level)
+    assert (await bench.run_steps(script)).status == "success", bench.log.text
+    [segment] = [int(line.split()[1]) for line in bench.log.lines if line.startswith("segment ")]
+    assert name not in os.listdir("/dev/shm")
+    assert segment not in segment_sizes()
+
+
+def test_files_of_others_in_shared_memory_are_not_taken_for_the_jobs(tmp_path: Path) -> None:
+    """This process plays both the job, which writes to a file when it is new, and the others."""
+    noticed = NoticedMemory()
+    own, others, read = (Path(f"/dev/shm/coterie-test-{os.getpid()}-{name}") for name in ("own", "others", "read"))
+    try:
+        others.write_text("x")
+        read.write_text("x")
+        with own.open("w"), read.open():
+            noticed.notice([os.getpid()])
+            with others.open("w"):  # it is not new any more
+                noticed.notice([os.getpid()])
+            noticed.remove()
+            assert own.exists(), "somebody has it open"
+        noticed.remove()
+        assert [path.exists() for path in (own, others, read)] == [False, True, True]
+    finally:
+        for path in (own, others, read):
+            path.unlink(missing_ok=True)
+
+
+async def test_shared_memory_of_the_machine_is_never_removed(tmp_path: Path) -> None:
+    """Plays the machine in the /dev/shm of a job."""
+    script = f"""{PYTHON} - <<'END'
+    import os, sys
+    sys.path[:] = {sys.path}
+    from coterie.sandbox.processes.shared_memory import SharedMemory, places
+    {SEGMENT}
+    os.mkdir("/dev/shm/folder")
+    open("/dev/shm/folder/file", "w").close()
+    def left(): return os.path.exists("/dev/shm/folder/file"), len(open("/proc/sysvipc/shm").readlines()) - 1
+    SharedMemory(places()).clear()
+    print("of the machine:", left())
+    SharedMemory((0, "another")).clear()
+    print("of the job:", left())
+    END"""
+    bench = bench_of(tmp_path, "bwrap")
+    assert (await bench.run_steps(f"- run: |\n    {script}")).status == "success", bench.log.text
+    assert bench.log.lines[-2:] == ["of the machine: (True, 1)", "of the job: (False, 0)"]
+
+
+def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
+    processes = [os.getpid()]
+    shared = SharedMemory(places())
+    before = shared.kept(processes)
+    file = os.memfd_create("x")
+    os.truncate(file, 8 * MIB)
+    with mmap.mmap(file, 8 * MIB) as mapping:
+        mapping[:] = bytes(8 * MIB)
+        kept = shared.kept(processes)
+        assert sum(kept.values()) - sum(before.values()) == 8 * MIB
+        assert shared.mapped(os.getpid(), kept) == shared.mapped(os.getpid(), before) - 8 * MIB
+    os.close(file)
+
+
+async def test_what_forks_share_counts_once(tmp_path: Path) -> None:
+    script = "import os, time; x = bytearray(60_000_000); [os.fork() for _ in range(2)]; time.sleep(1.5)"
+    result = await bench_of(tmp_path, "host").run_steps(f"- run: {PYTHON} -c '{script}'")
+    assert result.status == "success", result.reason
+
+
+@confined
+async def test_an_endless_file(tmp_path: Path, level: str) -> None:
+    reason = await failure(bench_of(tmp_path, level), "yes >file")
+    assert "The job wrote a file of more than 20 MiB" in reason
+    assert "job_disk" in reason
+
+
+@confined
+@pytest.mark.parametrize("where", ["$PWD", "$TMPDIR", "$HOME"])
+async def test_many_files(tmp_path: Path, level: str, where: str) -> None:
+    script = f"i=0; while :; do i=$((i+1)); head -c 3000000 /dev/zero >{where}/$i; done"
+    assert "more than the 20 MiB that it may keep on the disk (job_disk)" in await failure(
+        bench_of(tmp_path, level), script
+    )
+
+
+@confined
+async def test_files_without_a_name_count(tmp_path: Path, level: str) -> None:
+    hog = "import tempfile, time; kept = [tempfile.TemporaryFile(buffering=0) for _ in range(20)]; "
+    hog += "[file.write(bytes(3_000_000)) for file in kept]; time.sleep(60)"
+    reason = await failure(bench_of(tmp_path, level), f"{PYTHON} -c {shlex.quote(hog)}")
+    assert "more than the 20 MiB that it may keep on the disk (job_disk)" in reason
+
+
+async def test_a_private_tmp_counts(tmp_path: Path) -> None:
+    script = "i=0; while :; do i=$((i+1)); head -c 3000000 /dev/zero >/tmp/$i; done"
+    assert "(job_disk)" in await failure(bench_of(tmp_path, "bwrap"), script)
+
+
+async def test_thousands_of_empty_files_count_and_are_removed(tmp_path: Path) -> None:
+    script = f"{PYTHON} -c 'for n in range(5_000): open(str(n), \"w\").close()'; sleep 60"
+    assert "(job_disk)" in await failure(bench_of(tmp_path, "host", Limits(disk=2 * MIB)), script)
+    assert not os.listdir(tmp_path / "work")
+
+
+async def test_open_files_and_core_dumps(tmp_path: Path) -> None:
+    bench = bench_of(tmp_path, "bwrap")
+    assert (await bench.run_steps("- run: ulimit -n; ulimit -c")).status == "success"
+    assert bench.log.lines[-2:] == ["100", "0"]
+
+
+@confined
+async def test_a_step_that_is_stopped_is_ended_by_its_timeout(tmp_path: Path, level: str) -> None:
+    bench = bench_of(tmp_path, level)
+    begun = time.monotonic()
+    result = await bench.run_steps("- run: kill -STOP $$\n  timeout-minutes: 0.01")
+    assert "timed out" in result.reason
+    assert time.monotonic() - begun < 60
+
+
+async def test_a_step_that_stops_its_supervisor_is_ended_all_the_same(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.sandbox.isolation.job_processes.ANSWER_S_MAX", 0.3)
+    monkeypatch.setattr("coterie.sandbox.isolation.supervisors.END_S_MAX", 0.3)
+    script = f"echo $$ >{tmp_path}/pid; kill -STOP $PPID; while :; do sleep 1; done"
+    bench = bench_of(tmp_path, "host")
+    result = await bench.run_steps(f"- run: {script}\n  timeout-minutes: 0.01")
+    assert "timed out" in result.reason
+    assert not alive(await number_in(tmp_path / "pid"))
+
+
+@confined
+async def test_a_step_that_closes_its_output_and_lives_on_is_waited_for(tmp_path: Path, level: str) -> None:
+    bench = bench_of(tmp_path, level)
+    with trio.fail_after(10):
+        result = await bench.run_steps("- run: exec >&- 2>&-; sleep 0.2; exit 3")
+    assert "exit code 3" in result.reason
+
+
+@confined
+async def test_processors(tmp_path: Path, level: str) -> None:
+    bench = bench_of(tmp_path, level, Limits(cpus=1))
+    assert (await bench.run_steps("- run: nproc")).status == "success"
+    assert bench.log.lines[-1] == "1"
