@@ -1,290 +1,308 @@
-# Every setting of the daemon with its default. Copy what you want to change to
-#   ~/.config/coterie/coterie.yaml   for your own daemon, or
-#   /etc/coterie/coterie.yaml        for the machine's,
-# or name a file with --config. The environment overrides a file (COTERIE_LEASE_S=3; commas between the items of a
-# list), and an option of the command line overrides both. null stands for a default that depends on the machine.
+# All daemon settings, with their default values. Copy the settings that you want to change to
+#   ~/.config/coterie/coterie.yaml   for a daemon that runs as your user, or
+#   /etc/coterie/coterie.yaml        for the system service,
+# or pass another file with --config. Environment variables override the file (for example COTERIE_LEASE_S=3; separate
+# list items with commas), and command-line options override both. null selects a default that depends on the machine.
 
-# Where things are
+# Paths and name
 
-# Directory of the key, the clock, blobs, logs and workspaces.
-# null: $STATE_DIRECTORY under systemd, /var/lib/coterie for root, else $XDG_STATE_HOME/coterie (~/.local/state/coterie)
+# Directory for the machine's key, the clock (the coterie's replicated history), stored files, logs and workspaces.
+# null: $STATE_DIRECTORY under systemd, /var/lib/coterie for root, otherwise $XDG_STATE_HOME/coterie
+# (~/.local/state/coterie).
 data_dir: null
-# Path of the control socket, at most 107 bytes. Whoever can open it controls this daemon.
-# null: $RUNTIME_DIRECTORY under systemd, /run/coterie for root, else $XDG_RUNTIME_DIR/coterie, each with /control.sock
+# Path of the control socket, at most 107 bytes long. Anyone who can open the socket controls this daemon.
+# null: control.sock in $RUNTIME_DIRECTORY under systemd, in /run/coterie for root, otherwise in
+# $XDG_RUNTIME_DIR/coterie.
 socket: null
-# Unix group whose members may use the control socket, and so run anything as this daemon's user. The daemon's user has
-# to be in it. "": that user and root alone
+# Unix group whose members can use the control socket, and can therefore run any command as the daemon's user. The
+# daemon's user must be in this group. "": only the daemon's user and root have access.
 socket_group: ""
-# What people call this peer, at most 64 characters. null: the host's name
+# Display name of this peer, at most 64 characters long. null: the hostname.
 name: null
 
-# How others reach this peer
+# Incoming connections
 
-# Multiaddrs to listen on; port 0 takes any free port. Beside TCP there is WebSocket, for who gets no further than the
-# web: /ip4/127.0.0.1/tcp/8411/ws, before which a web server takes /dns4/ci.example.com/tcp/443/wss (see `announce`).
+# Multiaddrs (libp2p addresses) to listen on. Port 0 selects any free port. TCP and WebSocket are supported. For peers
+# whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and add the
+# proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
 listen:
   - /ip4/0.0.0.0/tcp/7411
-# Multiaddrs to tell others instead of the ones above, say those of a port that a router forwards here.
+# Multiaddrs to advertise instead of the `listen` addresses, for example a port that a router forwards to this machine.
 announce: []
-# Whether the router is asked to forward the port to this machine, while the daemon runs (by PCP, NAT-PMP or UPnP).
+# Whether to request port forwarding from the router (with PCP, NAT-PMP or UPnP) while the daemon is running.
 port_mapping: true
-# For whom connections are passed on, where others can reach this peer: members (who are behind routers that let nobody
-# in), anyone (strangers too, up to 2 minutes and 256 KiB each way) or nobody.
+# Which peers this machine relays connections for, if it is reachable itself: `members` (those behind routers that block
+# incoming connections), `anyone` (also non-members, for up to 2 minutes and 256 KiB in each direction) or `nobody`.
 relay_for: members
-# With whom this peer has nothing to do, neither way: IP addresses, ranges as in 192.0.2.0/24, and ids of peers.
+# IP addresses, address ranges (such as 192.0.2.0/24) and peer IDs to block, for both incoming and outgoing connections.
 deny: []
-# File with the key of a private network, as IPFS nodes have it; whoever lacks the key gets no word out of this peer.
-# Not a word comes from public nodes, either. null: swarm.key in data_dir, if it is there
+# Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and this
+# peer cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
 network_key: null
 
-# How this peer finds others, where the addresses that it remembers do not help
+# Peer discovery, used when the stored addresses of other members do not work
 
-# Peers to try first: multiaddrs of members, or of IPFS nodes of yours, each ending in /p2p/ and the peer's id.
+# Peers to try first: multiaddrs of members or of your own IPFS nodes. Each must end with /p2p/ and the peer ID.
 bootstrap: []
-# Whether members on the same local network find each other (by mDNS). Others there see a libp2p node without a name.
+# Whether to discover members on the local network with mDNS. Other hosts on that network see an unnamed libp2p node.
 local_discovery: true
-# Whether it may look for members by way of strangers: public IPFS nodes, their DHT and relays, and services that tell
-# one's public address. They learn this machine's address, and nothing of the coterie.
-# null: yes, unless it listens on loopback alone
+# Whether to use public infrastructure to find members: public IPFS nodes, their DHT and relays, and services that
+# report this machine's public IP address. They learn this machine's address, but nothing about the coterie.
+# null: enabled, unless the daemon listens only on loopback addresses.
 public_network: null
-# The public nodes to begin with.
+# Bootstrap nodes of the public IPFS network.
 ipfs_nodes:
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmbLHAnMoJPWSCR5Zhtx6BHJX9KiKNN6tpvbUcqanj75Nb
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt
   - /dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8
-# Services that tell this machine its public address, once an hour; two have to agree. Empty: none is asked
+# Services that are queried once an hour for this machine's public IP address. Two of them must agree. An empty list
+# disables the queries.
 ip_services:
   - https://api.ipify.org
   - https://api6.ipify.org
   - https://checkip.amazonaws.com
   - https://icanhazip.com
   - https://ifconfig.me/ip
-# The server that resolves the names in such addresses, as in 192.0.2.53. null: the system's
+# DNS server that resolves the hostnames in these addresses, such as 192.0.2.53. null: the system's resolver.
 dns_server: null
 
-# What this machine takes on
+# Jobs that this machine accepts
 
-# Labels of `runs-on` that it serves beside its own: self-hosted, the system (linux), the processor (x64, arm64).
+# Additional `runs-on` labels of this machine. It always has self-hosted, its operating system (linux) and its CPU
+# architecture (x64 or arm64).
 labels: []
-# Labels of GitHub's machines that it stands in for. Remove them if steps written for those would not work here. With an
-# ARM processor a machine serves ubuntu-24.04-arm, too, if it stands in for ubuntu-24.04.
+# Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those runners
+# would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts ubuntu-24.04-arm.
 stands_in_for:
   - ubuntu-latest
   - ubuntu-24.04
   - ubuntu-22.04
-# How many tasks run here at a time; 0: none. null: the number of processors
+# Maximum number of concurrent tasks (usually one job each) on this machine. 0: run no tasks. null: the number of CPUs.
 slots: null
-# Whose jobs this machine runs, and which. A key that is left out allows everything, one that is set only what it names;
-# `*` stands for any text. `coterie policy check FILE` says what that means for a workflow.
-#   submitters: [ci-server, 12D3KooW…]      members, by name or by peer id
-#   repositories: [github.com/acme/*]       with their host; one without a remote is called by its folder's name
-#   refs: [refs/heads/main, refs/tags/v*]   branches and tags
-#   actions: [actions/*, acme/deploy@v2]    what steps and jobs may use of other repositories
-#   pinned: true                            actions only by their full commit, images by their digest
-#   labels: [gpu]                           only jobs that ask for one of these
-#   events: [push, schedule]                what runs were started by
-#   tags: [web-scraping]                    only workflows that are tagged so, see `coterie workflow tags`
-#   network: none                           only jobs without network: `runs-on: [self-hosted, offline]`
-# `limits` bound what each other member may have here; beyond them its tasks wait, or go to other machines. The defaults
-# are for one member that floods the coterie, and no ordinary work meets them:
+# Restricts which jobs this machine runs (docs/policy.md). An omitted key allows everything, and a key that is set
+# allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check FILE`.
+#   submitters: [ci-server, 12D3KooW…]      # members, by name or peer ID
+#   repositories: [github.com/acme/*]       # including the host; without a remote, use the directory name
+#   refs: [refs/heads/main, refs/tags/v*]   # branches and tags
+#   actions: [actions/*, acme/deploy@v2]    # actions and reusable workflows from other repositories
+#   pinned: true                            # require a full commit hash for actions, and a digest for images
+#   labels: [gpu]                           # only jobs that request one of these labels
+#   events: [push, schedule]                # only runs that these events triggered
+#   tags: [web-scraping]                    # only workflows with one of these tags; see `coterie workflow tags`
+#   network: none                           # only jobs without network access: `runs-on: [self-hosted, offline]`
+# `limits` restricts how much of this machine each other member can use. When a member reaches a limit, its tasks wait
+# or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach them.
 #   limits:
-#     disk: 20GiB     what is kept for its runs: source trees, plans, logs, artifacts, caches; and its events.
-#                     Left out: half of the disk's room (what is free at the start, and what members have here), so that
-#                     the machine and all others keep the rest
-#     queued: 2000    tasks that wait here at a time: more than people submit, and soon put in order
-#     running: 4      tasks that run here at a time. Left out: all slots, since those of other members go first anyway
-# `allow` names the repositories whose tagged workflows this daemon registers by itself where it finds them (`github`
-# below). Left out: none. Without a branch or tag after the @ the default branch is meant:
+#     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half of
+#                     # the available space (free at startup, plus what members already use), which leaves the other
+#                     # half for this machine and the other members
+#     queued: 2000    # tasks queued here at a time. The default is more than people submit, but still quick to sort
+#     running: 4      # tasks running at a time. Default: all slots, because other members' tasks go first anyway
+# `allow` lists the repositories whose tagged workflows this daemon registers automatically when it finds them (see the
+# `github` setting). Default: none. An entry without @ and a branch or tag matches only the default branch.
 #   allow: [acme/app, acme/*@main, git.example.org/team/tool@*]
 policy: {}
 
-# Who runs what. Give every peer of a coterie the same values.
+# Scheduling. Use the same values on every member of a coterie.
 
-# Seconds for which a claim stands without a sign of life from its holder. Shorter notices a lost machine sooner, and
-# takes more tasks away from machines that were only slow.
+# Lease duration in seconds: how long a peer's claim on a task remains valid without a heartbeat from that peer. A
+# shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow.
 lease_s: 12.0
-# Seconds between two signs of life; more beyond 64 live members, in proportion to their number.
+# Seconds between heartbeats. With more than 64 members online, the interval grows in proportion to their number.
 presence_interval_s: 10.0
-# Seconds that each further candidate waits before it claims a task that a nearer one left alone.
+# Members are ranked for each task. Each member waits this many seconds longer than the one ranked before it, and then
+# claims the task if it is still unclaimed.
 stagger_s: 0.5
-# Seconds that a claim waits for better ones when the membership has just changed.
+# Seconds to wait for competing claims before starting a claimed task, if the membership has just changed.
 settle_s: 0.25
-# A holder that reaches nobody until its lease ends may `continue` (the task may then run twice, and one result
-# counts) or `stop` (its steps are killed).
+# What this machine does with a running task if it cannot reach any member before its lease expires: `continue` (the
+# task may run twice, and only one result is used) or `stop` (the task's steps are killed).
 when_isolated: continue
 
-# The end of a task and of the daemon
+# Stopping tasks and the daemon
 
-# When the daemon is told to stop, running tasks are given up for others to run (`release`), at once or, with
-# `finish`, after three seconds in which they may come to their end by themselves.
+# What happens to running tasks when the daemon shuts down. `release`: they are released immediately, so that other
+# members can run them. `finish`: they get three seconds to finish, and are released after that.
 shutdown: release
-# Seconds that steps which have to stop are given: three quarters after INT, the rest after TERM, then they are killed.
+# Grace period in seconds for stopping a step. The step receives SIGINT first, SIGTERM after three quarters of the
+# period, and SIGKILL at the end.
 grace_s: 10.0
 
-# How steps are kept from this machine. A workflow cannot choose less. The log of each job names the level.
+# Job isolation (docs/isolation.md). A workflow cannot weaken these settings. Each job's log shows the isolation level.
 
-# auto: the first of these that works here; `coterie doctor` tells which, and why not a better one.
-# bwrap: namespaces of its own for each job, like those of bubblewrap. Steps see the machine without the homes of its users
-#   and without this daemon's data; /tmp and processes are their own. What they change outside their workspace, by
-#   `sudo apt-get install` for example, their job alone sees.
-# landlock: the same files are out of reach by Landlock; processes can be seen, and /tmp cannot be written ($TMPDIR can).
-# host: steps have a workspace, HOME and TMPDIR of their own, and may do whatever this daemon's user may.
-# walled: bwrap or else landlock. Where neither works, this machine takes no jobs and does everything else; its log,
-#   `coterie status` and `coterie doctor` say what to do.
-# Steps of `coterie: 1` files that `coterie workflow submit` hands to this very daemon are no jobs: they run as its user,
-# whatever is set here, since who may submit them has that user's rights. With --placement they are jobs like all others.
+# How jobs are isolated from this machine.
+# auto: use the first of bwrap, landlock and host that works here. `coterie doctor` shows which level is used, and why a
+#   stronger level is unavailable.
+# bwrap: each job runs in its own namespaces, as with bubblewrap. Home directories and this daemon's data are hidden,
+#   and /tmp and the process list are private. Changes outside the workspace, such as those made by
+#   `sudo apt-get install`, are visible only to that job.
+# landlock: Landlock denies access to the same files. Other processes are visible. /tmp is not writable, but $TMPDIR is.
+# host: no sandbox. Each job has its own workspace, HOME and TMPDIR, and has all the privileges of the daemon's user.
+# walled: require a sandbox, either bwrap or otherwise landlock. If neither works, this machine accepts no jobs but
+#   otherwise operates normally. The log, `coterie status` and `coterie doctor` explain how to fix it.
+# This setting does not apply to `coterie: 1` files that `coterie workflow submit` sends directly to this daemon. Their
+# steps run as the daemon's user, because anyone who can submit them already has that user's privileges. With
+# --placement, their steps run as ordinary jobs and are isolated.
 isolation: auto
-# Folders below a home that steps may read all the same. Those in this daemon's PATH are shown anyway, and so are the
-# toolchains of version managers, such as ~/.rustup and ~/.nvm; `coterie doctor` lists them.
+# Directories inside a home directory that sandboxed steps can read. Directories in the daemon's PATH are always
+# readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them.
 isolation_shows: []
-# Whether steps reach the network. Where they do, a job can still do without: `runs-on: [self-hosted, offline]`.
-# true: the network of this machine, with the servers on its 127.0.0.1.
-# own: each job has a network of its own at `bwrap`, with a way out by slirp4netns (apt install slirp4netns). There it may
-#   listen on any port, and reaches its own services, but nothing else on this machine's 127.0.0.1.
-# false: none.
+# Network access for steps. A job can always opt out of network access with `runs-on: [self-hosted, offline]`.
+# true: steps share this machine's network, including the servers on its 127.0.0.1.
+# own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires the
+#   bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's 127.0.0.1.
+# false: no network access.
 job_network: true
 
-# What one job may use. Beyond it the step fails, and its log names the limit. Sizes are bytes, or like 8GiB.
+# Resource limits per job. If a job exceeds a limit, the step fails and its log identifies the limit. Specify sizes in
+# bytes or with a unit, such as 8GiB.
 
-# Processors; 0: all. Steps always give way to the daemon (nice 10), which tells the others that it lives.
+# Number of CPUs. 0: all CPUs. Steps always run at a lower priority (nice 10), so that the daemon can send heartbeats.
 job_cpus: 0.0
-# Memory. null: seven eighths of this machine's
+# Maximum memory. null: seven eighths of this machine's memory.
 job_memory: null
-# Room on the disk for the job's files, its /tmp among them. null: half of what is free when the daemon starts
+# Maximum disk space for the job's files, including its /tmp. null: half of the free space at daemon startup.
 job_disk: null
-# Processes at a time.
+# Maximum number of concurrent processes.
 job_processes: 4096
-# Files that each process may have open.
+# Maximum number of open files per process.
 job_files: 65536
 
-# What runs the containers of jobs, services and actions: podman, docker, none, or auto for the first that answers. The
-# peer offers the label `containers` if there is one when it starts. Where jobs are isolated, containers have none of this
-# machine's folders and no privileges; whoever may use docker can still become root with an image of his own making.
+# Container engine for job containers, service containers and container actions: podman, docker, none, or auto (the
+# first engine that responds). If an engine is available at startup, this machine gets the label `containers`. When jobs
+# are isolated, containers are unprivileged and cannot mount this machine's directories. However, anyone who can use
+# Docker can still become root with a specially crafted image.
 container_engine: auto
 
 # Gossip
 
-# Seconds between two announcements, at least; what happens in between goes into one.
+# Minimum number of seconds between announcements (status messages to the other members). Changes within this interval
+# are batched into one announcement.
 announce_interval_s: 0.1
-# Seconds between two comparisons with a random member, which heal what gossip lost.
+# Seconds between synchronizations with a random member, which recover events that gossip did not deliver.
 anti_entropy_interval_s: 30.0
 
 # IPFS
 
-# Who beside the members may have this machine's blobs (artifacts, logs, source trees) by bitswap: the peer ids of IPFS
-# nodes of yours (`ipfs id`), or `anyone` who knows a CID. `coterie blob get` asks such nodes, too.
+# Non-members that can download this machine's blobs (artifacts, logs and source trees) with Bitswap: either the peer
+# IDs of your IPFS nodes (see `ipfs id`), or `anyone` to allow every peer that knows a blob's CID. `coterie blob get`
+# also requests blobs from the listed nodes.
 blob_readers: []
 
-# Git directories that are watched (coterie repository watch)
+# Watched Git repositories (coterie repository watch)
 
-# How often each is looked at.
+# Seconds between polls of each watched repository.
 repository_interval_s: 5.0
 
-# Repositories on GitHub, Gitea and Forgejo, of which one machine looks after all for the coterie. Their tagged workflows
-# start here if `allow` in `policy` names them. The token is that of GH_TOKEN or of `gh auth token`, and is never stored.
-#   owners: [acme, https://git.example.org/team]   users and organisations; without one, nothing is looked for
-#   interval_s: 60                                 seconds between two looks
-#   webhook: 0.0.0.0:8099                          where this machine listens for deliveries, signed with the secret in
-#                                                  COTERIE_WEBHOOK_SECRET; they only make the wait shorter
-#   report: true                                   how runs of pushed commits go shows there, on commits and pull requests
-#   app_id: 123456                                 a GitHub App of yours, and the private key that GitHub made for it:
-#   app_key: /etc/coterie/app.pem                  with them annotations stand on their lines
-# Runners for the jobs that wait at GitHub itself, on the machines of the coterie (docs/github.md). One member listens:
-#   runner_dir: /opt/actions-runner                the runner program, unpacked; machines without one run no runners
-#   runners:                                       whose jobs get runners; give several members the same list
-#     - owner: acme                                an organisation, or one repository: acme/app
-#       label: coterie                             what jobs name in `runs-on`
-#       max: 10                                    runners at a time. Left out: as many as there are slots
-#       p2p: false                                 runners may take all slots; else jobs of the coterie keep half of them
-#       allow_public: true                         also where anybody's pull request could run here
+# Integration with GitHub, Gitea and Forgejo (docs/github.md). One machine polls the repositories for the whole coterie.
+# Their tagged workflows run only if `allow` in `policy` lists the repository. The access token comes from GH_TOKEN or
+# `gh auth token`, and is never stored.
+#   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
+#   interval_s: 60                                 # seconds between polls
+#   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for the
+#                                                  # next poll; sign them with the secret in COTERIE_WEBHOOK_SECRET
+#   report: true                                   # report the status of runs on pushed commits and pull requests
+#   app_id: 123456                                 # ID and private key of your GitHub App. With these, annotations
+#   app_key: /etc/coterie/app.pem                  # appear on the source lines that they refer to
+# The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.
+#   runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run runners
+#   runners:                                       # the queues to serve; use the same list on several members
+#     - owner: acme                                # an organization, or a single repository such as acme/app
+#       label: coterie                             # the label that jobs specify in `runs-on`
+#       max: 10                                    # maximum number of concurrent runners. Default: the number of slots
+#       p2p: false                                 # let runners use all slots. By default, up to half of the slots are
+#                                                  # reserved for the coterie's own jobs
+#       allow_public: true                         # also serve public repositories, so anyone's pull request can run
 github: {}
 
 # Limits
 
-# Messages that may wait for the peer before senders are slowed down.
+# Maximum number of messages that can wait to be processed before senders are slowed down.
 inbox_max: 1024
-# Bytes of one source tree or other blob (2 GiB).
+# Maximum size in bytes of a single blob (a stored file, such as a source tree). Default: 2 GiB.
 blob_bytes_max: 2147483648
-# How long, and in how much room, this machine keeps what runs leave: logs, artifacts, source trees and caches. What runs,
-# starts by itself or was kept by `coterie workflow keep` never goes. `coterie disk` shows who takes how much.
-#   days: 30       after the last use; runs in the clock so long after their end
-#   disk: 20%      of the room that Coterie could have (what is free and what runs left), or a size like 50GiB. Beyond it
-#                  what is oldest and largest goes first
-# `keep: all` keeps everything for good.
+# Retention of logs, artifacts, source trees and caches on this machine (docs/disk.md). Files of unfinished runs, of
+# registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the usage.
+#   days: 30       # delete files this many days after their last use, and prune runs this long after they finished
+#   disk: 20%      # maximum total size, such as 50GiB, or a percentage of the free space plus the space that these
+#                  # files already use. Above the limit, the oldest and largest files are deleted first
+# `keep: all` keeps everything indefinitely.
 keep: {}
-# Bytes of caches kept on this machine (10 GiB): those whose last use is longest ago make room for others.
+# Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted first.
 cache_bytes_max: 10737418240
-# Bytes of output kept of one attempt at a task, at most blob_bytes_max (1 GiB).
+# Maximum size in bytes of the stored output of one attempt of a task (1 GiB). Must not exceed blob_bytes_max.
 log_bytes_max: 1073741824
 
-# Where the actions of other repositories come from: the first of these that has one. Those that are built in (checkout,
-# upload-artifact, download-artifact, cache) need none of it, unless a folder of yours is to stand for them.
+# Sources of actions from other repositories. The first source that has an action is used. The built-in actions
+# (checkout, upload-artifact, download-artifact and cache) need no source, but a local directory can override them.
 
-# Folders that stand for versions of actions, as in {me/tool@v1: /home/me/tool}.
+# Local directories that replace specific versions of actions, such as {me/tool@v1: /home/me/tool}.
 action_overrides: {}
-# A directory with git repositories, bare or not, as OWNER/NAME or OWNER/NAME.git. null: none
+# Directory that contains Git repositories, bare or not, named OWNER/NAME or OWNER/NAME.git. null: no mirrors.
 action_mirrors: null
-# What /OWNER/NAME is added to for git to fetch from. Empty: nothing is fetched
+# Base URL for fetching actions with Git. /OWNER/NAME is appended to it. An empty value disables fetching.
 action_url: https://github.com
-# Where fetched ones are kept, for the next time and for times without a network. null: actions/ in data_dir
+# Directory in which fetched actions are cached for reuse and for offline use. null: actions/ in data_dir.
 action_cache: null
 
-# The engine, which executes workflows on this machine
+# The engine, which runs Python workflows and `coterie: 1` files on this machine. One such run is called an execution.
 
-# Steps that run here at a time, over all executions. null: the number of processors, at least 2
+# Maximum number of steps that run concurrently, across all executions. null: the number of CPUs, but at least 2.
 engine_steps: null
-# Executions that have not ended; one more is refused.
+# Maximum number of unfinished executions. Additional submissions are rejected.
 engine_queue_max: 1000
-# What steps may take together, as in {cpu: 4, memory: 8GiB}; other names are yours to count with.
-# null: the processors and the memory of this machine
+# Total resources that running steps can reserve, such as {cpu: 4, memory: 8GiB}. Other names define custom resources.
+# null: this machine's CPUs and memory.
 engine_resources: null
-# strict: what was told as done outlives a power cut. relaxed: it outlives the daemon, and a power cut may take the last
-# few steps, which then run again.
+# strict: results that were reported as complete survive a power failure. relaxed: they survive a daemon crash, but a
+# power failure may lose the last few steps, which then run again.
 engine_durability: strict
-# Days after which executions that have ended are forgotten.
+# Number of days after which finished executions are deleted.
 engine_keep_days: 30.0
-# Bytes that executions may take on the disk (4 GiB); beyond it those that ended first are forgotten. Their logs may take
-# as much again; beyond it the oldest are emptied.
+# Maximum disk space in bytes for executions (4 GiB). Above the limit, the executions that finished earliest are
+# deleted. Their logs have a separate limit of the same size, above which the oldest logs are emptied.
 engine_keep_bytes: 4294967296
-# Where traces are sent by OTLP over HTTP, such as http://127.0.0.1:4318; needs `pip install 'coterie[otel]'`. Empty:
-# nowhere
+# Endpoint for exporting traces with OTLP over HTTP, such as http://127.0.0.1:4318. Requires
+# `pip install 'coterie[otel]'`. An empty value disables the export.
 otel_endpoint: ""
 
-# Metrics for Prometheus, which reads no Unix sockets (docs/service.md). Without an address nothing listens.
-#   address: 127.0.0.1:9411                  the answer is at /metrics
-#   token_file: /etc/coterie/metrics.token   what Prometheus has to show. Left out: metrics.token in data_dir, made there
-#   certificate: /etc/coterie/tls.pem        both in PEM, and needed wherever other machines can reach the address
-#   key: /etc/coterie/tls.key
+# TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is set.
+#   address: 127.0.0.1:9411                  # metrics are served at /metrics
+#   token_file: /etc/coterie/metrics.token   # token that Prometheus must send. Default: a generated metrics.token in
+#                                            # data_dir
+#   certificate: /etc/coterie/tls.pem        # TLS certificate and key in PEM format. Both are required if other
+#   key: /etc/coterie/tls.key                # machines can reach the address
 metrics: {}
 
-# The page of `coterie dashboard` (docs/dashboard.md), which this machine's users alone can reach.
-#   address: 127.0.0.1:7412   where another program has the port, any free one is taken
-#   enabled: true             serve it from the start. Left out: once `coterie dashboard` has asked for it
-#   hosts: [ci.example.com]   names by which a web server on this machine passes requests on to the page
+# The web dashboard of `coterie dashboard` (docs/dashboard.md). Only users of this machine can reach it.
+#   address: 127.0.0.1:7412   # if the port is in use, any free port is selected
+#   enabled: true             # serve the dashboard from startup. Default: only after `coterie dashboard` has been run
+#   hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the dashboard
 dashboard: {}
 
-# Where to tell that a workflow failed after it had succeeded, and that it is fixed (docs/notifications.md): addresses of
-# webhooks, and of chats, phones and mail by `pip install 'coterie[notify]'`. They are secrets, and shown in short alone.
-#   - https://alerts.example.com/hook       gets a JSON document
-#   - env:SLACK_URL                         the address stands in this variable of the daemon's environment,
-#   - file:/etc/coterie/phone               or in this file: ntfy://ntfy.example.com/on-call
-#   - {url: "https://…", secret: "…"}       signed as GitHub signs its webhooks; env: and file: work here, too
-#   - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}     about these alone; also `repositories`
+# Targets to notify when a previously successful workflow fails, and when it succeeds again (docs/notifications.md).
+# Webhooks are built in. Chat, phone and email targets require `pip install 'coterie[notify]'`. The URLs are treated as
+# secrets, and are shown only in abbreviated form.
+#   - https://alerts.example.com/hook       # receives a JSON document
+#   - env:SLACK_URL                         # read the URL from this environment variable of the daemon
+#   - file:/etc/coterie/phone               # read the URL, such as ntfy://ntfy.example.com/on-call, from this file
+#   - {url: "https://…", secret: "…"}       # sign requests like GitHub webhooks; env: and file: also work here
+#   - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}   # only matching runs; also `repositories`
 notify: []
 
-# Dead man's pings: signs of life for a service outside, which raises the alarm when they stay away
-# (docs/notifications.md). The addresses are secrets, too, and may be env:NAME or file:PATH.
-#   coterie: https://hc-ping.com/UUID           each minute, by one machine for all
-#   schedules:                                  that a registered workflow started, succeeded or failed
-#     nightly: https://hc-ping.com/UUID         by its name in `coterie workflow registered`
-#     "*": https://hc-ping.com/KEY/{workflow}   all others
+# Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
+# (docs/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
+#   coterie: https://hc-ping.com/UUID           # pinged every minute, by one machine for the whole coterie
+#   schedules:                                  # pinged when a registered workflow starts, succeeds or fails
+#     nightly: https://hc-ping.com/UUID         # the key is the name that `coterie workflow registered` shows
+#     "*": https://hc-ping.com/KEY/{workflow}   # all other workflows
 pings: {}
 
-# The daemon's own log, on standard error
+# The daemon's log, which is written to standard error
 
 # debug, info, warning or error
 log_level: info
-# auto (colours on a terminal, else key=value lines), console or json
+# auto (colored output on a terminal, otherwise key=value lines), console or json
 log_format: auto

@@ -1,4 +1,4 @@
-# Builds, asks a person, and deploys; what was deployed is taken back where the check afterwards fails.
+# Builds a release, waits for approval, and deploys it. If verification fails, the deployment is rolled back.
 coterie: 1
 name: Release with an approval
 

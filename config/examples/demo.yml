@@ -1,4 +1,4 @@
-# An ordinary GitHub Actions workflow; `make demo` runs it on three peers and kills one of them during `simulate`.
+# A standard GitHub Actions workflow. `make demo` runs it on three peers and kills one of them during `simulate`.
 name: demo
 on: [push, workflow_dispatch]
 

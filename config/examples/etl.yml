@@ -1,10 +1,10 @@
-# Fetches orders, checks them, prices each one, and writes a report.
+# Fetches orders, validates them, calculates the price of each one, and outputs a report.
 coterie: 1
 name: ETL pipeline
 inputs:
   url:
     required: true
-    description: Where the orders are, as a JSON list of {id, amount}
+    description: URL that returns the orders as a JSON list of {id, amount}
   currency:
     default: EUR
     options: [EUR, USD]

@@ -1,4 +1,4 @@
-# Makes a page of one file; `site.yml` calls it.
+# Reusable workflow that converts one file to an HTML page. `site.yml` calls it.
 name: Page
 on:
   workflow_call:

@@ -1,6 +1,10 @@
-# GitHub Actions at their best, without GitHub: every file of a list becomes a page, all of them a site, in seconds.
-#   coterie workflow run config/examples/site.yml --artifacts out    right here; the second time the cache has the pages
-#   coterie workflow register config/examples/site.yml               every working day at 6:30, once in the whole coterie
+# Builds a static site with a dynamic matrix, a reusable workflow, caches and artifacts, without contacting GitHub.
+# Each file in a list becomes an HTML page, and the pages are combined into one artifact.
+#
+# Run it locally. A second run restores the pages from the cache:
+#   coterie workflow run config/examples/site.yml --artifacts out
+# Schedule it for 6:30 every weekday. It runs once for the whole coterie:
+#   coterie workflow register config/examples/site.yml
 name: Site
 on:
   workflow_dispatch:
@@ -22,12 +26,12 @@ jobs:
           files = sorted(map(str, pathlib.Path("config").glob("*.yaml")))
           open(os.environ["GITHUB_OUTPUT"], "a").write(f"files={json.dumps(files)}\n")
 
-  page: # one job for each file that the first one found
+  page: # one matrix job for each file that the `list` job found
     needs: list
     strategy:
       matrix:
         file: ${{ fromJSON(needs.list.outputs.files) }}
-    uses: ./config/examples/page.yml # for GitHub both must lie in .github/workflows
+    uses: ./config/examples/page.yml # on GitHub, both files must be in .github/workflows
     with:
       file: ${{ matrix.file }}
 

@@ -1,5 +1,6 @@
-# Lets a local language model sort messages; its answers must fit a schema, and it may not use more than its budget.
-# Any OpenAI-compatible server does: llama.cpp, Ollama, vLLM. For one with a key add `api_key_env: NAME`.
+# Classifies messages with a local language model. Responses must match a JSON schema, and usage is limited by a budget.
+# Works with any OpenAI-compatible server, such as llama.cpp, Ollama or vLLM. If the server requires an API key, add
+# `api_key_env: NAME`.
 coterie: 1
 name: Sort messages
 inputs:

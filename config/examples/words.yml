@@ -1,8 +1,8 @@
-# Works offline: a list, a step for each of its items, a branch, and an output.
+# Demonstrates a list, a map step over its items, a conditional branch and an output. Needs no network access.
 coterie: 1
 name: Words
 inputs:
-  words: {default: "one two three", description: "What to shout, with blanks between"}
+  words: {default: "one two three", description: "Space-separated words to convert to uppercase"}
 
 steps:
   list:

@@ -1,8 +1,8 @@
-# Tests of alerts.yml: promtool test rules config/prometheus/alerts.test.yml
+# Tests for alerts.yml. Run them with: promtool test rules config/prometheus/alerts.test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: a coterie where all is well tells nothing
+  - name: a healthy coterie fires no alerts
     interval: 1m
     input_series:
       - {series: 'up{job="coterie", instance="a"}', values: '1x60'}
@@ -20,7 +20,7 @@ tests:
       - {eval_time: 1h, alertname: CoterieScheduleFails}
       - {eval_time: 1h, alertname: CoterieDiskFull}
       - {eval_time: 1h, alertname: CoterieGitHubUnread}
-  - name: each alert comes when its time is up, once for all machines that say the same
+  - name: each alert fires after its delay, and only once if several machines report the same condition
     interval: 1m
     input_series:
       - {series: 'up{job="coterie", instance="a"}', values: '0x60'}
@@ -39,41 +39,41 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: coterie, instance: a}
             exp_annotations:
-              summary: The daemon on a does not answer
-              action: On that machine run `coterie doctor`, and read `journalctl -u coterie`.
+              summary: The daemon on a is not responding
+              action: Run `coterie doctor` on that machine, and check `journalctl -u coterie`.
       - {eval_time: 9m, alertname: CoterieMemberMissing}
       - eval_time: 11m
         alertname: CoterieMemberMissing
         exp_alerts:
           - exp_labels: {severity: warning, job: coterie}
             exp_annotations:
-              summary: 2 machine(s) fell silent without a goodbye
-              action: "`coterie peer list` names them; their jobs went to other machines."
+              summary: 2 machine(s) went offline unexpectedly
+              action: "Run `coterie peer list` to identify them. Their jobs were reassigned to other machines."
       - eval_time: 6m
         alertname: CoterieJobsWait
         exp_alerts:
           - exp_labels: {severity: warning, job: coterie}
             exp_annotations:
-              summary: A job has waited for 20m 0s although machines are free
-              action: "`coterie top` shows it, and `coterie explain RUN` why no machine takes it: labels or a policy."
+              summary: A job has been queued for 20m 0s although slots are free
+              action: "Find the job with `coterie top`. `coterie explain RUN` shows which label or policy blocks it."
       - eval_time: 16m
         alertname: CoterieScheduleFails
         exp_alerts:
           - exp_labels: {severity: warning, job: coterie, workflow: nightly}
             exp_annotations:
-              summary: nightly has not succeeded since it was due 2 times
-              action: "`coterie workflow registered` names its last run, and `coterie status RUN` what failed."
+              summary: nightly has been due 2 times since its last success
+              action: "Find its last run with `coterie workflow registered`. `coterie status RUN` shows what failed."
       - eval_time: 6m
         alertname: CoterieDiskFull
         exp_alerts:
           - exp_labels: {severity: critical, job: coterie, instance: a}
             exp_annotations:
-              summary: The disk with the data of a has 2% left
-              action: Make room before it is full, since a daemon that cannot save stops. `cache_bytes_max` bounds its caches.
+              summary: The data disk of a has 2% free space
+              action: Free up space, because the daemon stops if it cannot write. `cache_bytes_max` limits its caches.
       - eval_time: 3m
         alertname: CoterieGitHubUnread
         exp_alerts:
           - exp_labels: {severity: warning, job: coterie, place: acme}
             exp_annotations:
-              summary: Nobody has heard from GitHub's queue of acme for 3m 20s
-              action: "`coterie github status` says why: a token that has ended, or the network."
+              summary: GitHub's job queue for acme has not responded for 3m 20s
+              action: "Run `coterie github status` to find the cause, such as an expired token or a network problem."

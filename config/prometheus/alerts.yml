@@ -1,5 +1,5 @@
-# Alerts for Prometheus, each with a thing to do. Load them by `rule_files`; docs/service.md has the whole configuration.
-# The scrape job is called `coterie` here.
+# Prometheus alerting rules, each with a suggested action. Load them with `rule_files`; see docs/service.md for the full
+# configuration. The rules assume that the scrape job is named `coterie`.
 groups:
   - name: coterie
     rules:
@@ -8,16 +8,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The daemon on {{ $labels.instance }} does not answer
-          action: On that machine run `coterie doctor`, and read `journalctl -u coterie`.
+          summary: The daemon on {{ $labels.instance }} is not responding
+          action: Run `coterie doctor` on that machine, and check `journalctl -u coterie`.
 
       - alert: CoterieMemberMissing
         expr: max by (job) (coterie_members_missing) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} machine(s) fell silent without a goodbye"
-          action: "`coterie peer list` names them; their jobs went to other machines."
+          summary: "{{ $value }} machine(s) went offline unexpectedly"
+          action: "Run `coterie peer list` to identify them. Their jobs were reassigned to other machines."
 
       - alert: CoterieJobsWait
         expr: >-
@@ -26,29 +26,29 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A job has waited for {{ $value | humanizeDuration }} although machines are free
-          action: "`coterie top` shows it, and `coterie explain RUN` why no machine takes it: labels or a policy."
+          summary: A job has been queued for {{ $value | humanizeDuration }} although slots are free
+          action: "Find the job with `coterie top`. `coterie explain RUN` shows which label or policy blocks it."
 
       - alert: CoterieScheduleFails
         expr: max by (job, workflow) (coterie_schedule_due_since_success) >= 2
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.workflow }} has not succeeded since it was due {{ $value }} times"
-          action: "`coterie workflow registered` names its last run, and `coterie status RUN` what failed."
+          summary: "{{ $labels.workflow }} has been due {{ $value }} times since its last success"
+          action: "Find its last run with `coterie workflow registered`. `coterie status RUN` shows what failed."
 
       - alert: CoterieDiskFull
         expr: coterie_disk_free_bytes / coterie_disk_size_bytes < 0.05
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The disk with the data of {{ $labels.instance }} has {{ $value | humanizePercentage }} left
-          action: Make room before it is full, since a daemon that cannot save stops. `cache_bytes_max` bounds its caches.
+          summary: The data disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space
+          action: Free up space, because the daemon stops if it cannot write. `cache_bytes_max` limits its caches.
 
       - alert: CoterieGitHubUnread
         expr: coterie_github_queue_silent_seconds > 180
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Nobody has heard from GitHub's queue of {{ $labels.place }} for {{ $value | humanizeDuration }}
-          action: "`coterie github status` says why: a token that has ended, or the network."
+          summary: GitHub's job queue for {{ $labels.place }} has not responded for {{ $value | humanizeDuration }}
+          action: "Run `coterie github status` to find the cause, such as an expired token or a network problem."

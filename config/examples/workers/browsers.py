@@ -1,4 +1,6 @@
-"""Four browsers that fetch pages, tag `browser`: a page that hangs holds up one of them, and that for a minute.
+"""Fetch web pages for tasks with the tag `browser`, using four headless browsers in parallel.
+
+A page that hangs blocks only one browser, for at most a minute. To submit a task:
 
 coterie task submit --name page --tag browser --input '{"url": "https://example.org"}' --retries 2 --wait
 """
@@ -13,11 +15,11 @@ COMMAND = [os.environ.get("BROWSER", "chromium"), "--headless", "--dump-dom"]
 
 
 def browse(_: int) -> None:
-    """Fetches one page after the other."""
+    """Process tasks one at a time."""
     while task := Client().next_task(tags=["browser"]):
         with task:
             url = str(task.input["url"])
-            if not url.startswith(("http://", "https://")):  # no option of the browser, and no file of this machine
+            if not url.startswith(("http://", "https://")):  # reject browser options and local files
                 raise ValueError(f"no web page: {url}")
             page = subprocess.run([*COMMAND, url], capture_output=True, text=True, timeout=60, check=True)
             task.complete({"html": page.stdout})

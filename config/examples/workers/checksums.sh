@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Takes tasks with the tag `files`; the input of each is a path that this machine can read.
+# Computes checksums for tasks with the tag `files`. The input of each task is a path that this machine can read.
 #   coterie task submit --name checksum --tag files --input '"/etc/hostname"' --wait
 while task=$(coterie task next --wait --tag files); do
   read -r id path <<< "$task"

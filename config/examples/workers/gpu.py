@@ -1,4 +1,6 @@
-"""Answers tasks with the tag `gpu`, one after the other: the model is loaded once and stays in memory.
+"""Process tasks with the tag `gpu`, one at a time.
+
+The model is loaded once and stays in memory. To submit a task:
 
 coterie task submit --name ask --tag gpu --input '"how do you do"' --wait
 """
@@ -9,11 +11,11 @@ from coterie import Client
 
 
 def load_model() -> Callable[[str], str]:
-    """Stands for what takes long: `torch.load("model.pt").cuda()`."""
+    """Return a placeholder for a model that is slow to load, such as `torch.load("model.pt").cuda()`."""
     return lambda text: text[::-1]
 
 
 model = load_model()
 while task := Client().next_task(tags=["gpu"]):
-    with task:  # an exception fails this task, and the next one comes
+    with task:  # an exception fails only this task; the loop continues
         task.complete(model(task.input))
