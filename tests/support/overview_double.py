@@ -3,10 +3,10 @@
 from collections import Counter
 from itertools import islice
 
+from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.run_index import RunFilter
-from coterie.cluster.overview.run_rows import waiting_jobs
 from coterie.cluster.overview.views import (
     ExplainView,
     FailureView,
@@ -29,7 +29,7 @@ class OverviewDouble:
     async def now(self) -> NowView:
         runs, machines = self.daemon.runs(1000), self.daemon.members()
         running = tuple(_job_row(run, job) for run in runs for job in run.jobs if job.status == "running")
-        waiting = tuple(_job_row(run, job) for run in runs for job in waiting_jobs(run.jobs))
+        waiting = tuple(_job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs))
         failed = tuple(_row(run) for run in runs if run.status == "failure")
         lists = {"machines": machines, "running": running, "failed": failed, "waiting": waiting}
         return NowView(
@@ -75,7 +75,7 @@ def _row(run: RunView) -> RunRow:
         ended_at=run.ended_at,
         jobs=Counter(job.status for job in run.jobs),
         failure=failure,
-        why=next((job.reason for job in waiting_jobs(run.jobs)), None),
+        why=next((job.reason for job in find_blocked_jobs(run.jobs)), None),
     )
 
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from coterie.cluster.diagnosis.scheduling import limits_in_words, refusals, why_queued
 from coterie.cluster.views import ClockView, JobStatus, JobView, MemberView, RunView
-from coterie.cluster.why_queued import limits_in_words, refusals, why_queued
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import rfc3339, unix_ms
 from coterie_protocols.clock.ops import JobReport, TaskSpec

@@ -32,3 +32,13 @@ def duration(seconds: float) -> str:
             rest = whole % size // part
             return f"{whole // size} {unit} {rest} {smaller}" if rest else f"{whole // size} {unit}"
     return f"{whole} s"
+
+
+def shortened(text: str, chars_max: int) -> str:
+    """The text, cut where it is longer."""
+    return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
+
+
+def one_line(text: str, chars_max: int) -> str:
+    """The text on one line, cut where it is longer."""
+    return shortened(" ".join(text.split()), chars_max)

@@ -1,15 +1,16 @@
-"""Finds what failed in a run, and on which line: of the source, and of the log."""
+"""Fetches and caches the first failure of each run for the dashboard, with its line in the log."""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 import trio
 
-from coterie.cluster.failed_steps import error_in, failed_step, one_line
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, find_failed_jobs
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.views import FailureView
 from coterie.cluster.views import JobView, RunView, StepView
+from coterie.formats.humanize import one_line
 from coterie_protocols.errors import UserError
 
 REMEMBERED_MAX: Final = 1024
@@ -62,24 +63,22 @@ class Failures:
 
     def is_known(self, run: RunView) -> bool:
         """Is there no more to find?"""
-        return run.run in self._found or _failed_job(run) is None
+        return run.run in self._found or not find_failed_jobs(run)
 
     def of(self, run: RunView) -> FailureView | None:
         """Tells what is known of the first failure of a run."""
-        job = _failed_job(run)
-        if job is None:
+        failed = find_failed_jobs(run)
+        if not failed:
             return None
-        return self._found.get(run.run) or _without_step(job)
+        return self._found.get(run.run) or _to_view(JobFailure(failed[0]))
 
     async def _find(self, run: RunView) -> None:
-        job = _failed_job(run)
-        assert job is not None, "only runs with a failure are looked into"
         records = await self._daemon.steps(run.run, False)
-        step = failed_step(job.id, records)
-        if step is not None:
-            self._found[run.run] = _in_words(job, step, await self._log_line(run, job, step))
+        failure = diagnose_failure(find_failed_jobs(run)[0], records)
+        if failure.step is not None:
+            self._found[run.run] = _to_view(failure, await self._log_line(run, failure.job, failure.step))
         elif run.ended_at is not None and not any(record.missing for record in records):
-            self._found[run.run] = _without_step(job)  # it failed before its first step
+            self._found[run.run] = _to_view(failure)  # it failed before its first step
         else:
             return
         self._open.pop(run.run, None)
@@ -93,17 +92,6 @@ class Failures:
             return None
 
 
-def _failed_job(run: RunView) -> JobView | None:
-    return next((job for job in run.jobs if job.status == "failure"), None)
-
-
-def _without_step(job: JobView) -> FailureView:
-    return FailureView(job.id, "", one_line(job.reason, MESSAGE_CHARS_MAX), "", None, None)
-
-
-def _in_words(job: JobView, step: StepView, log_line: int | None) -> FailureView:
-    """Describes a failure by the error of the step where that names a file, else by the reason for which it failed."""
-    error = error_in(step)
-    if error is None:
-        return FailureView(job.id, step.name, one_line(step.reason, MESSAGE_CHARS_MAX), "", None, log_line)
-    return FailureView(job.id, step.name, one_line(error.message, MESSAGE_CHARS_MAX), error.file, error.line, log_line)
+def _to_view(failure: JobFailure, log_line: int | None = None) -> FailureView:
+    message = one_line(failure.message, MESSAGE_CHARS_MAX)
+    return FailureView(failure.job.id, failure.step_name, message, failure.file, failure.line, log_line)

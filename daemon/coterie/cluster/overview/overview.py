@@ -6,13 +6,14 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from coterie.cluster.daemon_service import Service
+from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.commits import AboutCommit
 from coterie.cluster.overview.explaining import explained
 from coterie.cluster.overview.failures import Failures
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.planned_steps import PlannedSteps
 from coterie.cluster.overview.run_index import Listed, RunFilter, RunIndex
-from coterie.cluster.overview.run_rows import RunRows, waiting_jobs
+from coterie.cluster.overview.run_rows import RunRows
 from coterie.cluster.overview.views import (
     ExplainView,
     JobRow,
@@ -110,7 +111,7 @@ class Overview:
         runs = await self._rows.views([*begun, *reversed(queued)][:RUNS_LOOKED_AT])
         more = len(begun) + len(queued) - len(runs)
         running = [self._job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
-        waiting = [self._job_row(run, job) for run in runs for job in waiting_jobs(run.jobs)]
+        waiting = [self._job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs)]
         broken = {run.run for run in runs if any(job.status == "failure" for job in run.jobs)}
         failed = list(unrepaired(self._index.newest(), broken))
         rows = await self._rows.of(failed[:FAILED_SHOWN])

@@ -2,21 +2,19 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Final
 
 import trio
 
 from coterie.cluster.daemon_service import Service
+from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.commits import AboutCommit, commit_in
 from coterie.cluster.overview.failures import Failures
 from coterie.cluster.overview.run_index import Listed
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.view_building import name_of, run_view
-from coterie.cluster.views import JobView, RunView
+from coterie.cluster.views import RunView
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
-
-NOT_BEGUN: Final = frozenset({"queued", "waiting"})
 
 
 class RunRows:
@@ -44,7 +42,7 @@ class RunRows:
 
     def _row(self, listed: Listed, run: RunView) -> RunRow:
         commit = self.commit(listed)
-        waiting = [] if any(job.status == "running" for job in run.jobs) else waiting_jobs(run.jobs)
+        waiting = [] if any(job.status == "running" for job in run.jobs) else find_blocked_jobs(run.jobs)
         row = RunRow(
             run=run.run,
             workflow=run.workflow,
@@ -77,10 +75,3 @@ class RunRows:
 
     def _view(self, run: Run) -> RunView:
         return run_view(self._replica, run, self._service.peer.steps, trio.current_time())
-
-
-def waiting_jobs(jobs: Iterable[JobView]) -> list[JobView]:
-    """The jobs that wait for something else than other jobs of their run."""
-    jobs = tuple(jobs)
-    open_ = {name for job in jobs if job.status in ("running", *NOT_BEGUN) for name in (job.id, job.job)}
-    return [job for job in jobs if job.status in NOT_BEGUN and open_.isdisjoint(job.needs)]

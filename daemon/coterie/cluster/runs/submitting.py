@@ -9,10 +9,10 @@ from typing import Final
 
 import structlog
 
+from coterie.cluster.diagnosis.scheduling import limits_in_words
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.value_store import KeptValues
 from coterie.cluster.view_building import name_of
-from coterie.cluster.why_queued import limits_in_words
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import called_files
 from coterie.runner.actions.action_sources import ActionSources

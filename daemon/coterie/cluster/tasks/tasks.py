@@ -9,9 +9,9 @@ from typing import Final
 import trio
 from pydantic import JsonValue
 
+from coterie.cluster.diagnosis.scheduling import why_queued
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskStatus, TaskView
 from coterie.cluster.view_building import name_of
-from coterie.cluster.why_queued import why_queued
 from coterie.peer.copies import Copies
 from coterie.peer.peer import Peer
 from coterie.peer.worker_tasks import INPUT, NO_PLAN, TakenTask

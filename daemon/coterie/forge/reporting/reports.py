@@ -7,10 +7,10 @@ from datetime import datetime
 from typing import Final, Literal
 from urllib.parse import quote
 
-from coterie.cluster.failed_steps import one_line
 from coterie.cluster.view_building import RUN_CHARS_SHOWN
 from coterie.cluster.views import JobStepsView, JobView, RunView
 from coterie.forge.hosts import Host
+from coterie.formats.humanize import one_line
 from coterie_protocols.scheduling.reruns import first_try
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State

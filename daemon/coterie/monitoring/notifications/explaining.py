@@ -1,19 +1,19 @@
-"""Finds out why the jobs of a run failed: the step, the error that it pointed out with its file, or its last lines."""
+"""Builds the content of a notification: the run, and each failed job with its error or last lines of output."""
 
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 import trio
 
-from coterie.cluster.failed_steps import error_in, failed_step, shortened
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_failed_jobs
 from coterie.cluster.interface import Daemon
 from coterie.cluster.view_building import RUN_CHARS_SHOWN
-from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+from coterie.cluster.views import RunView
+from coterie.formats.humanize import shortened
 from coterie.formats.lines import COMMANDS, DIRECTIONS
-from coterie.formats.log_lines import lines_of_step
 from coterie.monitoring.notifications.notification import JOBS_MAX, FailedJob, ToldChange
 from coterie.monitoring.notifications.result_changes import ResultChange
 from coterie_protocols.errors import UserError
@@ -42,7 +42,7 @@ class Explainer:
     async def explained(self, change: ResultChange) -> ToldChange:
         """Explains a change. Raises UserError where the run is forgotten."""
         run = self.daemon.run(change.run)
-        failed = [job for job in run.jobs if job.status == "failure"] if change.result == "failed" else []
+        failed = find_failed_jobs(run) if change.result == "failed" else []
         steps = await self.daemon.steps(run.run, summaries=False) if failed else ()
         short = run.run[:RUN_CHARS_SHOWN]
         return ToldChange(
@@ -55,39 +55,37 @@ class Explainer:
             run=run.run,
             ended_at=run.ended_at,
             command=f"coterie status {short}",
-            jobs=tuple([await self._job(run, job, steps) for job in failed[:JOBS_MAX]]),
+            jobs=tuple([await self._job(run, diagnose_failure(job, steps)) for job in failed[:JOBS_MAX]]),
             jobs_left_out=max(0, len(failed) - JOBS_MAX),
         )
 
-    async def _job(self, run: RunView, job: JobView, steps: Sequence[JobStepsView]) -> FailedJob:
-        step = failed_step(job.id, steps)
-        error = None if step is None else error_in(step)
-        lines = await self._last_lines(run, job, step) if step is not None and error is None else ()
+    async def _job(self, run: RunView, failure: JobFailure) -> FailedJob:
+        job = failure.job
+        lines = await self._last_lines(run, failure) if failure.step is not None and failure.error is None else ()
         name = one_line(job.id)
         return FailedJob(
             job=name,
             machine=one_line(self.name_of(PeerId(job.peer))) if job.peer else "",
-            step="" if step is None else shortened(one_line(step.name), STEP_CHARS_MAX),
-            reason=one_line(error.message if error else step.reason if step else job.reason),
-            file=one_line(error.file) if error else "",
-            line=error.line if error else None,
+            step=shortened(one_line(failure.step_name), STEP_CHARS_MAX),
+            reason=one_line(failure.message),
+            file=one_line(failure.file),
+            line=failure.line,
             lines=lines,
             command=f"coterie logs {run.run[:RUN_CHARS_SHOWN]} {shlex.quote(name)}",
         )
 
-    async def _last_lines(self, run: RunView, job: JobView, step: StepView) -> tuple[str, ...]:
+    async def _last_lines(self, run: RunView, failure: JobFailure) -> tuple[str, ...]:
         log = bytearray()
         with trio.move_on_after(LOG_WAIT_S):
             try:
-                async with self.daemon.logs(run.run, job.id, None, -END_BYTES, follow=False) as chunks:
+                async with self.daemon.logs(run.run, failure.job.id, None, -END_BYTES, follow=False) as chunks:
                     async for chunk in chunks:
                         log += chunk
             except UserError:
                 return ()  # whoever has it is away, which the command for the whole log tells in full
-        prefix = f"{job.id} | " if run.placement == "run" else ""
-        printed = lines_of_step(log.decode(errors="replace").split("\n"), step.started_at, step.ended_at, prefix)
+        printed = extract_step_output(run, failure, log.decode(errors="replace").split("\n"))
         shown = [shortened(_MARK.sub("", plain(line), count=1), LINE_CHARS_MAX) for line in printed]
-        shown = [line for line in shown if line.strip() and line != step.reason]
+        shown = [line for line in shown if line.strip() and line != failure.message]
         return tuple(shown[-LINES_MAX:])
 
 

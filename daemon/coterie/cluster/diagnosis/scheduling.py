@@ -1,6 +1,6 @@
-"""Tells in words why nobody has claimed a task yet."""
+"""Determines why no member has claimed a task, from the scheduler's state."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -28,15 +28,34 @@ def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, 
     if is_for_workers(run):
         return ()
     told = list[tuple[PeerId, str]]()
-    for peer, why in refusal_by_each(spec, replica, run):
+    for peer, why in _refusal_by_each(spec, replica, run):
         candidates = replica.scheduler.candidates
         if not why and (candidates.slots_of(peer) or candidates.drains(peer)):
             return ()
         told.append((peer, why or TAKES_NONE))
-    return obstacles(told) if any(why != TAKES_NONE for _, why in told) else ()
+    return _group_obstacles(told) if any(why != TAKES_NONE for _, why in told) else ()
 
 
-def obstacles(told: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
+def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, int]) -> tuple[ObstacleView, ...]:
+    """Return what prevents each machine from running a task. `free` maps peers to their free slots."""
+    spec = run.specs.get(task)
+    if spec is None:  # a job of a run that one machine takes as a whole
+        return ()
+    told = _refusal_by_each(spec, replica, run)
+    return _group_obstacles((peer, why or _obstacle(replica, peer, free.get(peer, 0))) for peer, why in told)
+
+
+def _obstacle(replica: Replica, peer: PeerId, free: int) -> str:
+    """The reason why a machine that may run a job does not."""
+    if peer != replica.me and not replica.presence.alive(peer):
+        return "is away"
+    slots = replica.scheduler.candidates.slots_of(peer)
+    if not slots:
+        return "takes no jobs"
+    return "" if free > 0 else f"all its slots are taken: {slots}"
+
+
+def _group_obstacles(told: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
     """Puts those together of whom the same is told."""
     alike = dict[str, list[PeerId]]()
     for peer, why in told:
@@ -44,7 +63,7 @@ def obstacles(told: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
     return tuple(ObstacleView(why, tuple(peers[:NAMES_MAX]), len(peers)) for why, peers in alike.items())
 
 
-def refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
+def _refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
     """Each member that works, with why it may not run a task; empty for one that may."""
     if gate_of(spec) is not None:
         spec = replace(spec, labels=())  # they name approvers; those of the job come with the approval
@@ -94,7 +113,7 @@ def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool =
         return f"no member offers the labels {', '.join(view.spec.labels)}"
     if is_refused:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
-    willing = [peer for peer, why in refusal_by_each(view.spec, replica, run) if not why]
+    willing = [peer for peer, why in _refusal_by_each(view.spec, replica, run) if not why]
     return _why_they_wait(willing, replica, run)
 
 
