@@ -24,6 +24,7 @@ from coterie.network.settings import NetworkSettings
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
+from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.newcomer import Newcomer
@@ -178,7 +179,7 @@ class _MemberSearch(NoPeerStore):
             await trio.sleep(patience_s)
             complaint = self.complaint()
             log.warning(complaint.message, hint=complaint.hint)
-            patience_s = min(2 * patience_s, PATIENCE_S_MAX)
+            patience_s = increase_backoff(patience_s, PATIENCE_S, PATIENCE_S_MAX)
 
 
 def known_by_invitation(founding: Founding) -> tuple[KnownPeer, ...]:

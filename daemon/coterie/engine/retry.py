@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from coterie.engine.failures import ERROR_CLASSES, RETRY_AFTER_S_MAX, ErrorClass, Failure
+from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.errors import UserError
 
 RETRYABLE: Final[frozenset[ErrorClass]] = frozenset({"connection", "timeout", "server", "temporary", "failure"})
@@ -59,7 +60,7 @@ class RetryConfig:
 
         Never less than Retry-After, also where that is above `max_delay`, up to RETRY_AFTER_S_MAX.
         """
-        bound_s = self._bound_s(failures)
+        bound_s = compute_backoff(failures - 1, self.base_delay, self.max_delay, factor=self.exponential_base)
         delay_s = random() * bound_s if self.jitter else bound_s
         return delay_s if retry_after_s is None else max(delay_s, min(retry_after_s, RETRY_AFTER_S_MAX))
 
@@ -87,12 +88,6 @@ class RetryConfig:
     def why_no_retry(self, failure: Failure, failures_so_far: int) -> str:
         """The reason why `decide` said None to the same failure, for people."""
         return self._refusal(failure, failures_so_far) or "the next try would begin after the total timeout"
-
-    def _bound_s(self, failures: int) -> float:
-        try:
-            return min(self.max_delay, self.base_delay * self.exponential_base ** (failures - 1))
-        except OverflowError:  # beyond any float; only a base above 1 gets there
-            return self.max_delay if self.base_delay else 0.0
 
     def _refusal(self, failure: Failure, failures_so_far: int) -> str:
         if failure.error_class == "cancelled":

@@ -19,6 +19,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.limits import RequestLimits, bucket_of
 from coterie.forge.remembered import Remembered
 from coterie.forge.tokens import Token
+from coterie_protocols.backoff import compute_backoff
 
 API_VERSION: Final = "2022-11-28"
 ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -146,7 +147,7 @@ class Exchange:
         return self.limits.wait_s(self._bucket(request), self.clock(), writes=not request.reads)
 
     async def _pause(self, tried: int) -> None:
-        await trio.sleep(TRY_AGAIN_S * 2 ** (tried - 1) * (1 + self.chance()))
+        await trio.sleep(compute_backoff(tried - 1, TRY_AGAIN_S) * (1 + self.chance()))
 
     def _bucket(self, request: Request) -> str:
         return bucket_of(urlsplit(request.url).path.removeprefix(urlsplit(self.host.api).path))

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Final
 
+from coterie_protocols.backoff import compute_backoff
+
 MINUTE_POINTS_MAX: Final = 800
 """GitHub allows 900 for REST. A request that writes takes 5 points, another 1."""
 WRITE_POINTS: Final = 5
@@ -76,7 +78,7 @@ class RequestLimits:
         left = _seconds_to_reset(headers)
         if headers.get("x-ratelimit-remaining") == "0" and left is not None:
             return left + 1
-        return float(UNSAID_WAIT_S * 2 ** min(self.refusals, 10))
+        return compute_backoff(min(self.refusals, 10), UNSAID_WAIT_S)
 
     def _note_bucket(self, name: str, headers: Mapping[str, str], now: float) -> None:
         limit, remaining = headers.get("x-ratelimit-limit", ""), headers.get("x-ratelimit-remaining", "")

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import EVERYTHING, Policy
 from coterie_protocols.sync.messages import CLAIMS_SHOWN_MAX, MemberUsage
@@ -66,4 +67,4 @@ class SchedulerSettings:
     def retry_delay(self, attempt: int, failures: int) -> float:
         """Seconds before an attempt may be claimed: doubling after failures; a first release costs nothing."""
         doublings = failures - 1 if failures else attempt - 3
-        return min(self.retry_delay_max_s, 2.0**doublings) if doublings >= 0 else 0.0
+        return compute_backoff(doublings, 1.0, self.retry_delay_max_s) if doublings >= 0 else 0.0

@@ -14,6 +14,7 @@ from coterie.engine.performing.state import ExecutionState
 from coterie.engine.service.folders import BadSource, ExecutionFolders, SourceGone
 from coterie.system.blame import errors_in
 from coterie.system.disk import DiskFailed
+from coterie_protocols.backoff import increase_backoff
 
 PAUSE_FIRST_S: Final = 1.0
 PAUSE_MAX_S: Final = 60.0
@@ -94,7 +95,7 @@ class Performer:
                 performance.interrupted = True
                 self._on_end(record.id)
                 await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                pause_s = increase_backoff(pause_s, PAUSE_FIRST_S, PAUSE_MAX_S)
                 performance.interrupted = False
                 record = self._engine.core.journal.execution(record.id)  # what it had come to
                 if performance.committed.is_set():

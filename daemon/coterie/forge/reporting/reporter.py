@@ -25,6 +25,7 @@ from coterie.forge.reporting.senders import Finding, Sender
 from coterie.peer.peer import Peer
 from coterie.system.changes import Watcher
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.state import State
@@ -124,7 +125,7 @@ class Reporter:
                 await sender.send(Finding(view, commit, reports_of(view, commit, self.names()), steps))
                 self._refusals = 0
         except UserError as error:
-            wait = error.wait_s if isinstance(error, Limited) else min(RETRY_S * 2**due.failed, RETRY_S_MAX)
+            wait = error.wait_s if isinstance(error, Limited) else compute_backoff(due.failed, RETRY_S, RETRY_S_MAX)
             self._due[id_] = Due(trio.current_time() + wait, due.failed + 1)
             self.problems[id_] = error.message
             self._refusals += is_for_others(error)

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from coterie.forge.runners.messages import QueueNews
+from coterie_protocols.backoff import compute_backoff
 
 Phase = Literal["waiting", "running", "success", "failure", "stopped"]
 """The state of a runner on our machines: no machine has it yet, it runs, or how it ended."""
@@ -103,7 +104,7 @@ class Fleet:
     def fail(self, now: float) -> None:
         """A runner failed or could not be started: after several, the next one is started later each time."""
         self.failures += 1
-        self._resting_until = now + min(FAILED_S_MAX, 2.0**self.failures) if self.failures > 1 else now
+        self._resting_until = now + compute_backoff(self.failures, 1.0, FAILED_S_MAX) if self.failures > 1 else now
 
     def look(self, room: Room, runners: Mapping[str, Phase], now: float) -> FleetStep:
         """Compares what is wanted with the runners that there are, by name; `now` is in monotonic seconds."""

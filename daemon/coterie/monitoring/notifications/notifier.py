@@ -20,6 +20,7 @@ from coterie.monitoring.notifications.notification import CHANGES_MAX, HOUR_MAX,
 from coterie.monitoring.notifications.result_changes import DAY_MS, ResultChange, ResultChanges, Scope, is_told
 from coterie.system.changes import Watcher
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.state import State
@@ -102,7 +103,7 @@ class Notifier:
                     self._pending.clear()  # whoever goes on finds them by itself
             if self.problem:
                 await trio.sleep(away_s)
-                away_s = min(2 * away_s, AWAY_S_MAX)
+                away_s = increase_backoff(away_s, AWAY_S, AWAY_S_MAX)
             else:
                 away_s = AWAY_S
 

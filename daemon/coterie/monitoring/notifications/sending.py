@@ -16,6 +16,7 @@ from coterie.forge.sync.webhook import signature
 from coterie.formats.secret_url import without_secret
 from coterie.monitoring.notifications.notification import Notification
 from coterie.monitoring.notifications.targets import Target
+from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.errors import UserError
 
 REQUEST_S_MAX: Final = 10.0
@@ -56,7 +57,7 @@ async def tried(request: Callable[[], Awaitable[str]]) -> str:
         except NotSent as error:
             if not error.may_pass:
                 raise
-        await trio.sleep(PAUSE_S * 2 ** (number - 1))
+        await trio.sleep(compute_backoff(number - 1, PAUSE_S))
     return await request()
 
 

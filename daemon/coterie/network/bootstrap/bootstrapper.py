@@ -14,6 +14,7 @@ from coterie.network.bootstrap.search import History, Search, SearchSettings, Tr
 from coterie.network.discovery.acquaintance import Acquaintances
 from coterie.network.report import BootstrapReport
 from coterie.system.disk import DiskFailed
+from coterie_protocols.backoff import compute_backoff
 
 if TYPE_CHECKING:
     from coterie.network.connections.dialling import Attempt
@@ -141,7 +142,7 @@ class Bootstrapper:
     def _backoff_s(self) -> float:
         """Exponential, with jitter, so that a coterie does not look as one after a power cut."""
         settings = self._settings
-        longest_s = min(settings.retry_cap_s, settings.retry_base_s * 2.0 ** min(self._failures, 16))
+        longest_s = compute_backoff(min(self._failures, 16), settings.retry_base_s, settings.retry_cap_s)
         return longest_s * self._node.rng.uniform(0.5, 1.0)
 
     def _watch(self, attempt: "Attempt") -> None:

@@ -19,6 +19,7 @@ from coterie.network.discovery.kademlia import KadKind, KadMessage, Table
 from coterie.network.messaging.framing import StreamBroken
 from coterie.network.node import Node
 from coterie.network.report import DhtReport
+from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.encoding import link
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.rendezvous import epochs_at, nearest_to, rendezvous_key
@@ -81,7 +82,7 @@ class Dht:
         """After a round that somebody asked for; twice as long as last time, if that was not long ago."""
         now = trio.current_time()
         is_long_ago = self._afresh.is_set() or now > self._rests_until + ROUND_INTERVAL_S
-        self._rest_s = FIRST_PAUSE_S if is_long_ago else min(ROUND_INTERVAL_S, 2 * self._rest_s)
+        self._rest_s = increase_backoff(0.0 if is_long_ago else self._rest_s, FIRST_PAUSE_S, ROUND_INTERVAL_S)
         self._rests_until, self._afresh = now + self._rest_s, self._node.neighbours.afresh
 
     async def run(self) -> None:
@@ -96,7 +97,7 @@ class Dht:
                 if wished and reached:
                     self._rest()
                 self._tell_news()
-                pause_s = ROUND_INTERVAL_S if reached else min(LONGEST_PAUSE_S, 2 * pause_s)
+                pause_s = ROUND_INTERVAL_S if reached else increase_backoff(pause_s, FIRST_PAUSE_S, LONGEST_PAUSE_S)
                 due = trio.current_time() + pause_s * self._node.rng.uniform(0.75, 1.0)
             with trio.move_on_after(min(CHECK_INTERVAL_S, max(0.0, due - trio.current_time()))):
                 await self._wish.wait()

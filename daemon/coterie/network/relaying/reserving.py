@@ -15,6 +15,7 @@ from coterie.network.messaging.framing import StreamBroken, abandon, finish, ope
 from coterie.network.node import Node
 from coterie.network.reachability.own_reachability import Reachability
 from coterie.network.relaying.circuits import HOP_PROTOCOL, name_of
+from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 
@@ -126,7 +127,7 @@ class Reserving:
     def _refuse(self, peer: PeerId) -> None:
         self._node.neighbours.relays.discard(peer)
         now = trio.current_time()
-        wait_s = min(max(REFUSED_S_MIN, 2 * self._refused.get(peer, (0.0, 0.0))[1]), REFUSED_S_MAX)
+        wait_s = increase_backoff(self._refused.get(peer, (0.0, 0.0))[1], REFUSED_S_MIN, REFUSED_S_MAX)
         self._refused = {each: it for each, it in self._refused.items() if it[0] > now - REFUSED_S_MAX}
         self._refused[peer] = now + wait_s, wait_s
 

@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeVar
 import trio
 
 from coterie.network.report import MappingProtocol
+from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.errors import BadMessage
 
 log = logging.getLogger(__name__)
@@ -120,7 +121,7 @@ def retransmissions(first_s: float, patience_s: float, rng: Random) -> Generator
         jittered_s = min(wait_s * rng.uniform(0.9, 1.1), patience_s)
         yield jittered_s
         patience_s -= jittered_s
-        wait_s *= 2
+        wait_s = increase_backoff(wait_s, first_s)
 
 
 def renewal_in_s(left_s: float, rng: Random) -> float:
