@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from coterie.local import RUN_FILE
+from coterie.local.store.directories import RUN_FILE
 
 RUN_S_MAX = 120.0
 LABELS = ("macos-latest",)

@@ -12,10 +12,11 @@ from coterie.cli.render.run_reporter import SilentShow
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submitting import Submitter
 from coterie.cluster.secrets.value_store import KeptValues
-from coterie.local.kept_run import LOGS, KeptJob, KeptRun
 from coterie.local.performing import perform
 from coterie.local.preparation import prepare
 from coterie.local.request import RunRequest
+from coterie.local.store.directories import LOGS
+from coterie.local.store.run_file import KeptJob, KeptRun
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
 from coterie.runner.output.logs import FileLogs

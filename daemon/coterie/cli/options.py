@@ -125,8 +125,8 @@ def optional_run(command: Command) -> Command:
 
 
 def _complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    from coterie.cli.local.local_runs import local_runs
     from coterie.client.calls.client import find_client
+    from coterie.local.store.directories import local_runs
 
     client = find_client(context.find_root().params.get("socket"))
     names = ["last", "@last", "@last-failed", *(run.id for run in local_runs())]

@@ -4,10 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from coterie.local.kept_run import KeptOutcomes, KeptRun
 from coterie.local.performing import run_work
 from coterie.local.preparation import Prepared
+from coterie.local.resume import KeptOutcomes
 from coterie.local.standalone_settings import Labels, standalone_settings
+from coterie.local.store.run_file import KeptRun
 from coterie.ports.tasks import LogWriter
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings

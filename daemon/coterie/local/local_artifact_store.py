@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from coterie.local.kept_run import KeptRun
+from coterie.local.store.run_file import KeptRun
 from coterie.runner.caches import make_room, mark_used, same_cache
 from coterie.system.disk import disk_errors, make_private_dir, write_file_durably
 from coterie_protocols.clock.kept_files import Artifact, Cache

@@ -15,11 +15,12 @@ from typing import Final, NamedTuple
 
 import trio
 
-from coterie.local.kept_run import KeptOutcomes, KeptRun
 from coterie.local.local_artifact_store import LocalArtifactStore
 from coterie.local.preparation import Prepared
 from coterie.local.recorder import Recorder, Show
+from coterie.local.resume import KeptOutcomes
 from coterie.local.standalone_settings import Labels, standalone_settings
+from coterie.local.store.run_file import KeptRun
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings

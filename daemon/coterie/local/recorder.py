@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import Protocol
 
 from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
-from coterie.local.kept_run import LOGS, KeptJob, KeptRun
+from coterie.local.store.directories import LOGS
+from coterie.local.store.run_file import KeptJob, KeptRun
 from coterie.ports.tasks import LogWriter
 from coterie.runner.output.step_records import StepEnd
 from coterie.runner.runs.workflow_instance import MatrixJob

@@ -10,7 +10,7 @@ import pytest
 
 from coterie.cli.admin.doctor_checks import name_server_check
 from coterie.cli.admin.doctor_machine import data_checks
-from coterie.cli.local import local_runs
+from coterie.local.store import directories
 from coterie.settings.settings import Settings, hidden_settings, load_settings
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command
@@ -105,7 +105,7 @@ def test_runs_are_not_kept_where_others_could_read_them(tmp_path: Path) -> None:
     (tmp_path / f"coterie-{os.geteuid()}").mkdir()
     (tmp_path / f"coterie-{os.geteuid()}").chmod(0o755)
     with pytest.raises(UserError, match="not this user's alone"):
-        local_runs.runs_dir()
+        directories.runs_dir()
 
 
 @pytest.mark.usefixtures("no_home")
@@ -113,7 +113,7 @@ def test_a_machine_where_nothing_can_be_written_names_what_to_set(monkeypatch: p
     monkeypatch.setattr(tempfile, "tempdir", None)
     monkeypatch.setattr(tempfile, "_get_default_tempdir", lambda: Path("/nowhere").iterdir().__next__())
     with pytest.raises(UserError, match="no place to keep the run") as told:
-        local_runs.runs_dir()
+        directories.runs_dir()
     assert "XDG_STATE_HOME" in told.value.hint
 
 

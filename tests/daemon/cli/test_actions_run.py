@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.local import local_runs
 from coterie.local.standalone_settings import Labels
+from coterie.local.store import directories
 from coterie.system.given_file import text_in
 from support.cli_runner import Result, run_command
 from support.runner_tasks import alive
@@ -96,7 +96,7 @@ def test_a_run_and_what_is_left_of_it(here: Here) -> None:
     assert here.done() == ["1", "2", "prepared"]
     assert "build (1)   |   me built 1 with ***" in failed.lines
     assert "hush" not in failed.out + failed.err
-    assert local_runs.runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon's data will be there too"
+    assert directories.runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon's data will be there too"
     assert any("elsewhere" in line and "does not serve windows-latest" in line for line in failed.lines)
     assert any(line.split()[:4] == ["✗", "failure", "build", "(2)"] and "judge" in line for line in failed.lines)
     assert "resume" in failed.err
@@ -183,7 +183,7 @@ def test_a_dry_run_runs_nothing_and_says_why(here: Here) -> None:
         "build": True,
         "last": True,
     }
-    assert not local_runs.runs_dir().exists()
+    assert not directories.runs_dir().exists()
 
 
 def test_the_source_tree_is_in_place_if_asked_for(here: Here) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.local.local_client import LocalClient
-from coterie.cli.local.local_runs import LocalRun, local_runs, mark, new_folder
+from coterie.local.store.directories import LocalRun, local_runs, mark, new_folder
 from support.cli_runner import Cli, cli_for, run_command
 from support.execution_double import EX, RUN, ExecutionDouble, executions_served, job, run
 
@@ -142,7 +142,7 @@ def test_a_damaged_run_does_not_hide_the_others(alone: Cli, tmp_path: Path) -> N
 
 def test_of_runs_that_begin_in_one_second_the_last_is_the_last(alone: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     for moment in range(5):
-        monkeypatch.setattr("coterie.cli.local.local_runs.unix_ms", lambda moment=moment: 1_797_951_683_008 + moment)
+        monkeypatch.setattr("coterie.local.store.directories.unix_ms", lambda moment=moment: 1_797_951_683_008 + moment)
         mark(new_folder(), str(moment), ended=True)
     assert [run.id for run in local_runs()] == ["4", "3", "2", "1", "0"]
 

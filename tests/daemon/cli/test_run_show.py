@@ -7,7 +7,7 @@ import pytest
 from coterie.cli.render.failed_steps import print_failures
 from coterie.cli.render.output import harmless
 from coterie.cli.render.run_reporter import WIDTH_MAX, JsonLines, LineShow, print_summary, shortened
-from coterie.local.kept_run import KeptJob
+from coterie.local.store.run_file import KeptJob
 from coterie.runner.output.step_records import StepEnd
 
 

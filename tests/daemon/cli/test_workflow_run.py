@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.local import local_runs
+from coterie.local.store import directories
 from support.cli_runner import Cli, cli_for
 from support.execution_double import ExecutionDouble, executions_served
 
@@ -99,7 +99,7 @@ def test_a_store_can_be_named(cli: Cli, flow: Path, tmp_path: Path) -> None:
     store = tmp_path / "mine"
     assert cli("workflow", "run", str(flow), "--input", "count=3", "--store", str(store)).code == 1
     assert (store / "engine.db").exists()
-    assert not local_runs.runs_dir().exists()
+    assert not directories.runs_dir().exists()
     assert cli("workflow", "run", "--resume", "last", "--store", str(store)).code == 1
 
 
@@ -139,7 +139,7 @@ def test_what_cannot_be_run(cli: Cli, flow: Path, arguments: list[str], code: in
         given.append(str(flow.parent / name) if argument.isupper() else argument)
     result = cli("workflow", "run", *given)
     assert (result.code, words in result.err.replace("'", "").replace("`", "") or words in result.err) == (code, True)
-    assert not any(local_runs.runs_dir().glob("*")) or code == 5
+    assert not any(directories.runs_dir().glob("*")) or code == 5
 
 
 def test_ctrl_c_stops_what_runs_and_tells_how_to_go_on(tmp_path: Path) -> None:
@@ -188,16 +188,16 @@ def test_a_killed_run_goes_on_where_it_was(tmp_path: Path) -> None:
 
 def test_old_runs_make_room(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(local_runs, "ENDED_KEPT_MAX", 3)
-    top = local_runs.runs_dir()
+    monkeypatch.setattr(directories, "ENDED_KEPT_MAX", 3)
+    top = directories.runs_dir()
     for number in range(5):
         (top / f"2026010{number}T000000-abcdef").mkdir(parents=True)
-        local_runs.mark(top / f"2026010{number}T000000-abcdef", f"ex-000{number}", ended=number != 1)
+        directories.mark(top / f"2026010{number}T000000-abcdef", f"ex-000{number}", ended=number != 1)
     (top / "rubbish").mkdir()
-    new = local_runs.new_folder()
-    with local_runs.making_room():
+    new = directories.new_folder()
+    with directories.making_room():
         pass
-    assert local_runs.find_folder("ex-0001")[1] == "ex-0001"
-    assert local_runs.find_folder("last")[1] == "ex-0004"
+    assert directories.find_local("ex-0001").id == "ex-0001"
+    assert directories.find_local("last").id == "ex-0004"
     left = {folder.name[:8] for folder in top.iterdir()} - {new.name[:8], "rubbish"}
     assert left == {"20260101", "20260102", "20260103", "20260104"}

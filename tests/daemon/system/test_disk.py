@@ -17,8 +17,8 @@ from coterie.app.founding import found
 from coterie.cluster.secrets.value_store import KeptValues
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.forge.repositories.watch_list import WatchList
-from coterie.local import RUN_FILE
-from coterie.local.kept_run import load_run
+from coterie.local.store.directories import RUN_FILE
+from coterie.local.store.run_file import load_run
 from coterie.network.identity_file import load_identity
 from coterie.store.sqlite import SqliteStore
 from coterie.system.disk import DiskFailed, make_private_dir, note_version, write_file_durably

@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.cli.local.local_runs import find_folder, keep_number, making_room, mark, new_folder, next_number, runs_dir
 from coterie.cli.options import refuse_options
 from coterie.cli.render.failed_steps import print_failures
 from coterie.cli.render.log_text import print_markdown, summaries_text
@@ -17,11 +16,21 @@ from coterie.cli.render.run_reporter import LineShow, SilentShow, print_summary
 from coterie.cli.workflow.file import git_facts
 from coterie.cli.workflow.secret_options import GivenValues, given_values, read_payload, warn_of_unset
 from coterie.cli.workflow.typed_values import pairs
-from coterie.local.kept_run import KeptRun, load_run
 from coterie.local.performing import perform
 from coterie.local.preparation import NotTriggered, Prepared, prepare
 from coterie.local.recorder import Show
 from coterie.local.request import RunRequest
+from coterie.local.store.directories import (
+    find_local,
+    keep_number,
+    lock_run,
+    making_room,
+    mark,
+    new_folder,
+    next_number,
+    runs_dir,
+)
+from coterie.local.store.run_file import KeptRun, load_run
 from coterie.source.git.git_command import source_root
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
@@ -53,8 +62,7 @@ def run_actions_files(path: Path, as_json: bool, given: Mapping[str, Any]) -> in
 
 def resume_actions_run(name: str, file: Path | None, as_json: bool, said: set[str], given: Mapping[str, Any]) -> int:
     """Runs what failed or never ran again, and returns the exit code. Raises NotFound, UserError."""
-    folder, _ = find_folder(name)
-    run = load_run(folder)
+    run = load_run(find_local(name).folder)
     if file is not None and str(file.resolve()) != run.request.file:
         raise UserError(f"the run is one of {run.request.file}", "leave FILE out")
     refuse_options(said - FOR_RESUMED, "a new run: a resumed one has what it began with")
@@ -181,7 +189,7 @@ def run_request(
     began = time.monotonic()
     show = show or _show(prepared, as_json, given)
     try:
-        with run.held(), making_room():
+        with lock_run(run.folder, run.id), making_room():
             submission = prepared.workflow.submission
             told = {"workflow": submission.plan.name, "event": submission.event}
             mark(run.folder, run.id, ended=False, told=told)

@@ -11,7 +11,6 @@ from typing import Any
 import anyio
 import trio
 
-from coterie.cli.local.local_runs import mark
 from coterie.cli.workflow.follow import STEPS_FIRST_MAX
 from coterie.client.calls.client import Document
 from coterie.engine import commands
@@ -24,13 +23,13 @@ from coterie.engine.service.reading import Reading, step_view
 from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
 from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
+from coterie.local.store.directories import JOURNAL_FILE, LOGS, WORK, mark
 from coterie.sandbox.processes.tracking import kill_orphans, tracking_prefix
 from coterie.system.blame import alone
 from coterie.system.disk import disk_errors
 from coterie.system.machine import resources
 from coterie.system.wall_clock import unix_ms
 
-JOURNAL_FILE = "engine.db"
 LINES_WAITING_MAX = 10_000
 """More lines than these are not shown where nobody looks; the logs have them all."""
 STOP_S_MAX = 30.0
@@ -106,10 +105,10 @@ class EmbeddedRun:
         with self._scope:
             await kill_orphans(tracking_prefix(self._folder))
             journal = SqliteJournal(self._folder / JOURNAL_FILE)
-            output = LocalOutput(self._folder / "logs", self._news)
+            output = LocalOutput(self._folder / LOGS, self._news)
             engine = self.engine = WorkflowEngine(settings=_settings(self._folder), journal=journal)
             engine.core.output = output
-            engine.submissions.folders = LocalFolders(self._folder / "work")
+            engine.submissions.folders = LocalFolders(self._folder / WORK)
             reading = Reading(engine, journal)
             engine.core.observers += [reading, self]
             self._reading = reading

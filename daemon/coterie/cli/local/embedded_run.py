@@ -7,7 +7,6 @@ from pathlib import Path
 import click
 
 from coterie.cli.local.embedded import Begin, EmbeddedRun
-from coterie.cli.local.local_runs import find_folder, making_room, new_folder
 from coterie.cli.render.execution_table import print_outputs
 from coterie.cli.render.formatting import short_run
 from coterie.cli.render.output import say
@@ -20,6 +19,7 @@ from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.model import plan_hash
 from coterie.engine.performing.submissions import ExecutionRequest
 from coterie.engine.planning.spec_document import spec_from_json
+from coterie.local.store.directories import find_local, making_room, new_folder
 from coterie_protocols.errors import UserError
 
 Answers = Mapping[str, Mapping[str, str]]
@@ -50,7 +50,11 @@ def start_run(file: Path, store: Path | None, inputs: Sequence[str], answers: Se
 
 def resume_run(name: str, file: Path | None, store: Path | None, answers: Sequence[str], as_json: bool) -> int:
     """Goes on with a run and returns the exit code. Raises NotFound."""
-    folder, execution = find_folder(name) if store is None else (store, "@last" if name == "last" else name)
+    if store is None:
+        run = find_local(name)
+        folder, execution = run.folder, run.id
+    else:
+        folder, execution = store, "@last" if name == "last" else name
     expected = None if file is None else plan_hash(prepare_file(file).document)
 
     def begin(engine: WorkflowEngine) -> ExecutionRecord:

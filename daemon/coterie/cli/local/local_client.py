@@ -8,12 +8,10 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.cli.local.local_actions import log_path, read_run_file, run_document, steps_document, unreadable_document
-from coterie.cli.local.local_runs import LocalRun, find_local, local_runs, runs_dir
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.client_executions import ENDED
 from coterie.formats.lines import place_in
-from coterie.local import is_kept
+from coterie.local.store.directories import JOURNAL_FILE, LocalRun, find_local, local_runs, runs_dir
 from coterie_protocols.errors import NotFound, TryLater, UserError
 
 if TYPE_CHECKING:
@@ -37,25 +35,34 @@ class LocalClient(Client):
         return [self._listed(run) for run in islice(local_runs(), limit)]
 
     def _listed(self, run: LocalRun) -> Document:
+        from coterie.local.store.views import describe_run, describe_unreadable_run  # only if there are local runs
+
         try:
-            return run_document(run) if is_kept(run.folder) else self._told(run)
+            return describe_run(run) if run.is_actions_run() else self._told(run)
         except UserError:  # one that is damaged does not hide the others; `coterie status` says what is wrong
-            return unreadable_document(run)
+            return describe_unreadable_run(run)
 
     def find(self, name: str) -> Document:
         """A run or an execution: `last`, or an id or its beginning. Raises NotFound."""
         run = find_local(name)
-        return run_document(run) if is_kept(run.folder) else self.execution(run.id)
+        return self._describe(run) if run.is_actions_run() else self.execution(run.id)
 
     # --- runs of GitHub Actions files ---
 
     def run(self, prefix: str) -> Document:
         """Describes a run, with its `folder`."""
-        return run_document(find_local(prefix))
+        return self._describe(find_local(prefix))
+
+    def _describe(self, run: LocalRun) -> Document:
+        from coterie.local.store.views import describe_run
+
+        return describe_run(run)
 
     def run_steps(self, prefix: str, summaries: bool = False) -> Document:
         """The outcomes of its steps."""
-        return steps_document(find_local(prefix), summaries)
+        from coterie.local.store.views import describe_steps
+
+        return describe_steps(find_local(prefix), summaries)
 
     def members(self) -> Document:
         """No members: the run was on this machine alone."""
@@ -76,10 +83,12 @@ class LocalClient(Client):
 
     def log(self, run: str, job: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """A job's output in chunks, with `follow` until it ends."""
+        from coterie.local.store.run_file import load_run
+
         found = find_local(run)
-        path = log_path(found, job, attempt)
+        path = load_run(found.folder).find_log(job, attempt)
         while True:
-            goes_on = follow and found.is_under_way() and job in read_run_file(found).running
+            goes_on = follow and found.is_under_way() and job in load_run(found.folder).running
             for chunk in _chunks(path, offset):
                 offset += len(chunk)
                 yield chunk
@@ -146,14 +155,7 @@ class LocalClient(Client):
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """The output of one try of a step so far."""
-        run = find_local(name)
-        folder = run.folder / "logs" / run.id
-        tries = {
-            int(path.name.split(".")[-2]): path for path in folder.glob("*.log") if path.name.startswith(f"{step}.")
-        }
-        if (attempt or max(tries, default=0)) not in tries:
-            raise NotFound(f"{step} has no log", f"see: coterie status {name}")
-        yield from _chunks(tries[attempt or max(tries)], offset)
+        yield from _chunks(find_local(name).find_step_log(step, attempt), offset)
 
     def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Document]]:
         """The execution, once it has ended."""
@@ -198,7 +200,6 @@ def _reading(run: LocalRun) -> "Generator[Reading]":
     """The journal of an execution that nobody performs. Raises TryLater."""
     if run.is_under_way():
         raise TryLater(f"{run.id} is still running", f"wait for its end: coterie watch {run.id}")
-    from coterie.cli.local.embedded import JOURNAL_FILE
     from coterie.engine.engine import WorkflowEngine
     from coterie.engine.journal.sqlite_journal import SqliteJournal
     from coterie.engine.service.reading import Reading

@@ -14,13 +14,13 @@ from coterie.cli.render.failed_steps import FAILURE_LINES, FailedStep
 from coterie.cli.render.formatting import count, duration
 from coterie.cli.render.log_text import END_GROUP, GROUP, readable
 from coterie.cli.render.output import SIGNS, paint, print_json, print_table, show, status_sign
-from coterie.local.kept_run import KeptRun
 from coterie.local.preparation import Prepared
 from coterie.local.request import RunRequest
+from coterie.local.store.run_file import KeptRun
 from coterie.system.wall_clock import unix_ms
 
 if TYPE_CHECKING:
-    from coterie.local.kept_run import KeptJob
+    from coterie.local.store.run_file import KeptJob
     from coterie.runner.output.step_records import StepEnd
 
 COLOURS: Final = ("cyan", "blue", "yellow", "green")

@@ -123,10 +123,9 @@ def _is_for_engine(file: Path | None, resume: str | None, store: Path | None) ->
         return not file.is_dir() and is_engine_workflow(file)
     if resume is None or store is not None:
         return resume is not None
-    from coterie.cli.local.local_runs import find_folder
-    from coterie.local import is_kept
+    from coterie.local.store.directories import find_local
 
-    return not is_kept(find_folder(resume)[0])
+    return not find_local(resume).is_actions_run()
 
 
 def _run_engine(

@@ -3,10 +3,10 @@
 from pathlib import Path
 from typing import NoReturn
 
-from coterie.cli.local.local_runs import matching
 from coterie.cli.options import client_of
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, short_run
 from coterie.client.calls.client import Client, DaemonNotRunning, Document, Refused
+from coterie.local.store.directories import matching
 from coterie_protocols.errors import NotFound, UserError, names_like, some
 
 NOT_FOUND = 5

@@ -2,7 +2,7 @@
 
 <state directory>/local/<time>-<chance>/
     execution                        three lines: its id, whether it ended, and what is told of it, as JSON
-    run.jsonl, logs/, shelf/         of a GitHub Actions file, see `coterie.local.kept_run`
+    run.jsonl, logs/, shelf/         of a GitHub Actions file, see `run_file`
     engine.db, logs/, work/          of a `coterie: 1` file
 """
 
@@ -32,11 +32,17 @@ ENDED_KEPT_MAX = 20
 UNENDED_KEPT_MAX = 200
 """The number of kept runs that were killed, or can be resumed."""
 
+RUN_FILE = "run.jsonl"
+JOURNAL_FILE = "engine.db"
+LOGS = "logs"
+WORK = "work"
+
 PREFIX_CHARS_MIN = 4
 _NUMBER_FILE_CHARS = 32
 _NAME = "execution"
 _ENDED = "ended"
-_LOCKS = ("lock", "engine.db.lock")
+_LOCK = "lock"
+_LOCKS = (_LOCK, f"{JOURNAL_FILE}.lock")
 """Whoever performs the run holds one of them."""
 
 
@@ -52,6 +58,34 @@ class LocalRun:
     def is_under_way(self) -> bool:
         """Does a process perform it now?"""
         return not self.ended and any(_is_held(self.folder / name) for name in _LOCKS)
+
+    def is_actions_run(self) -> bool:
+        """Return whether this is a run of a GitHub Actions file, rather than of a `coterie: 1` file."""
+        return (self.folder / RUN_FILE).is_file()
+
+    def find_step_log(self, step: str, attempt: int | None) -> Path:
+        """Return the log of one attempt of a `coterie: 1` step, by default the last. Raises NotFound."""
+        logs = (self.folder / LOGS / self.id).glob("*.log")
+        attempts = {int(path.name.split(".")[-2]): path for path in logs if path.name.startswith(f"{step}.")}
+        path = attempts.get(attempt or max(attempts, default=0))
+        if path is None:
+            raise NotFound(f"{step} has no log", f"see: coterie status {self.id}")
+        return path
+
+
+@contextmanager
+def lock_run(directory: Path, run_id: str) -> Generator[None]:
+    """Prevent other processes from resuming a GitHub Actions run. Raises UserError if one is running it."""
+    path = directory / _LOCK
+    with disk_errors(path):
+        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    except BlockingIOError:
+        raise UserError(f"the run {run_id} is still running", "wait for it, or stop it with Ctrl-C there") from None
+    finally:
+        os.close(file)
 
 
 def runs_dir() -> Path:
@@ -168,12 +202,6 @@ def matching(name: str) -> list[LocalRun]:
     if name == "last":
         return list(islice(local_runs(), 1))
     return [run for run in local_runs() if run.id.startswith(name)] if len(name) >= PREFIX_CHARS_MIN else []
-
-
-def find_folder(name: str) -> tuple[Path, str]:
-    """(folder, execution) of a run, as `find_local` finds it. Raises NotFound."""
-    found = find_local(name)
-    return found.folder, found.id
 
 
 def _folders(top: Path) -> Iterator[Path]:

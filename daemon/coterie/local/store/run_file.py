@@ -1,0 +1,148 @@
+"""Keeps a run on disk, so that it can be looked at, and resumed where it failed.
+
+<folder>/run.jsonl     a line for each attempt with its request, for each job that began or ended, and for the end
+<folder>/logs/N.log    the output of the N-th job that began, each line with its time
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
+
+from coterie.local.request import RunRequest, request_from_json, request_to_json
+from coterie.local.store.directories import LOGS, RUN_FILE
+from coterie.runner.output.step_records import StepEnd
+from coterie.system.disk import disk_errors, require_known_format
+from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.names import Status
+from coterie_protocols.scheduling.step_records import Annotation
+
+SCHEMA: Final = "coterie.local-run/1"
+
+
+@dataclass(frozen=True, slots=True)
+class StartedJob:
+    """The record of a job that has started. `log` names a file below `logs`."""
+
+    id: str
+    log: str
+    attempt: int
+
+
+@dataclass(slots=True)
+class KeptJob:
+    """The record of a job that ended. `log` names a file below `logs`; `attempt` is the one in which it ran."""
+
+    id: str
+    name: str
+    status: Status
+    reason: str = ""
+    outputs: Mapping[str, str] = field(default_factory=dict[str, str])
+    tolerated: bool = False
+    seconds: float = 0.0
+    attempt: int = 1
+    log: str | None = None
+    steps: list[StepEnd] = field(default_factory=list[StepEnd])
+
+
+@dataclass(slots=True)
+class KeptRun:
+    """A run in its folder. `status` None: it has not ended, or was killed.
+
+    `jobs` has the latest result of each job, `results` all of them by job and attempt, and `running` the jobs of the
+    current attempt that have started but not finished.
+    """
+
+    folder: Path
+    id: str
+    request: RunRequest
+    attempt: int = 1
+    status: Status | None = None
+    jobs: dict[str, KeptJob] = field(default_factory=dict[str, KeptJob])
+    results: dict[tuple[str, int], KeptJob] = field(default_factory=dict[tuple[str, int], KeptJob])
+    running: dict[str, StartedJob] = field(default_factory=dict[str, StartedJob])
+
+    def begin(self) -> None:
+        """Notes a new attempt. Raises DiskFailed, as all that follow."""
+        self._add({"schema": SCHEMA, "run": self.id, "attempt": self.attempt, "request": request_to_json(self.request)})
+
+    def job_began(self, job: str, log: str) -> None:
+        """Notes where its output goes, for those who look while the run goes on."""
+        self.running[job] = StartedJob(job, log, self.attempt)
+        self._add({"began": asdict(self.running[job])})
+
+    def job_ended(self, job: KeptJob) -> None:
+        """Notes how a job ended."""
+        self.add_result(job)
+        self._add({"job": asdict(job)})
+
+    def add_result(self, job: KeptJob) -> None:
+        """Record a job's result in memory only."""
+        self.jobs[job.id] = self.results[job.id, job.attempt] = job
+        self.running.pop(job.id, None)
+
+    def end(self, status: Status) -> None:
+        """Notes what the run has come to."""
+        self.status = status
+        self._add({"status": status})
+
+    def find_log(self, job: str, attempt: int | None) -> Path:
+        """Return the log of one attempt of a job, by default the last. Raises NotFound."""
+        record: StartedJob | KeptJob | None = self.running.get(job)
+        if record is None or attempt not in (None, record.attempt):
+            record = self.jobs.get(job) if attempt is None else self.results.get((job, attempt))
+        if record is None or not record.log:
+            which = "" if attempt is None else f" in try {attempt}"
+            raise NotFound(f"{job} printed nothing{which}: it did not run", f"see: coterie status {self.id}")
+        return self.folder / LOGS / record.log
+
+    def document(self) -> dict[str, Any]:
+        """The run as a JSON document with stable keys."""
+        return {
+            "schema": SCHEMA,
+            "run": self.id,
+            "attempt": self.attempt,
+            "status": self.status,
+            "file": self.request.file,
+            "folder": str(self.folder),
+            "jobs": [asdict(job) for job in self.jobs.values()],
+        }
+
+    def _add(self, line: Mapping[str, Any]) -> None:
+        path = self.folder / RUN_FILE
+        with disk_errors(path), path.open("a", encoding="utf-8") as file:
+            file.write(json.dumps(line, ensure_ascii=False) + "\n")
+
+
+def load_run(folder: Path) -> KeptRun:
+    """The run that the folder holds. Raises UserError."""
+    run: KeptRun | None = None
+    try:
+        for line in (folder / RUN_FILE).read_text(encoding="utf-8").split("\n")[:-1]:  # a killed run may end inside one
+            entry: dict[str, Any] = json.loads(line)
+            if "request" in entry:
+                require_known_format(folder / RUN_FILE, entry.get("schema"), SCHEMA)
+                request = request_from_json(entry["request"])
+                run = run or KeptRun(folder, entry["run"], request)
+                run = replace(run, request=request, attempt=entry["attempt"], status=None, running={})
+            elif run is not None and "began" in entry:
+                run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
+            elif run is not None and "job" in entry:
+                run.add_result(_parse_job(entry["job"]))
+            elif run is not None and "status" in entry:
+                run.status = entry["status"]
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise UserError(f"{folder}: the run cannot be read: {error}", "start it anew") from None
+    if run is None:
+        raise UserError(f"{folder}: the run was stopped before its first job", "start it anew")
+    return run
+
+
+def _parse_job(values: Mapping[str, Any]) -> KeptJob:
+    return replace(KeptJob(**values), steps=[_parse_step(step) for step in values["steps"]])
+
+
+def _parse_step(values: Mapping[str, Any]) -> StepEnd:
+    annotations = tuple(Annotation(**each) for each in values.get("annotations", ()))
+    return replace(StepEnd(**values), path=tuple(values["path"]), annotations=annotations)

@@ -1,0 +1,133 @@
+"""Presents a stored GitHub Actions run as the documents that the daemon serves for its own runs.
+
+The document types are generated from the daemon's view dataclasses, which are too slow to import in a command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+from coterie.formats.log_lines import TIMESTAMP_CHARS
+from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
+from coterie.local.store.run_file import KeptJob, StartedJob, load_run
+from coterie.system.wall_clock import rfc3339
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
+    from coterie_protocols.scheduling.run import RunStatus
+
+    class LocalRunDocument(RunDocument):
+        """A run that is stored in `folder` on this machine."""
+
+        folder: str
+
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_UNREADABLE: Final = cast("RunStatus", "unreadable")
+"""The status of a corrupt run. It appears only in the list of local runs; the daemon never reports it."""
+
+
+def describe_run(run: LocalRun) -> LocalRunDocument:
+    """Describe a run. A run that was killed is `cancelled`, as are its unfinished jobs. Raises UserError."""
+    stored, document = load_run(run.folder), describe_unreadable_run(run)
+    modified_at = document["submitted_at"]
+    status = cast("RunStatus | None", stored.status) or ("running" if run.is_under_way() else "cancelled")
+    jobs = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
+    return {
+        **document,
+        "status": status,
+        "workflow": document["workflow"] or Path(stored.request.file).name,
+        "event": document["event"] or stored.request.event or "push",
+        "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or rfc3339(int(run.id)),
+        "ended_at": None if status == "running" else modified_at,
+        "jobs": [_describe_job(run, job, status == "running", modified_at) for job in jobs.values()],
+    }
+
+
+def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
+    """Describe a run from its directory's metadata alone."""
+    path = run.folder / RUN_FILE
+    modified_at = rfc3339((path if path.exists() else run.folder).stat().st_mtime_ns // 1_000_000)
+    return {
+        "run": run.id,
+        "status": _UNREADABLE,
+        "workflow": run.told.get("workflow", ""),
+        "event": run.told.get("event", ""),
+        "submitter": "",
+        "priority": 0.0,
+        "placement": "run",
+        "submitted_at": modified_at,
+        "ended_at": modified_at,
+        "jobs": [],
+        "occasion": None,
+        "folder": str(run.folder),
+        "schema": "coterie.run/1",
+    }
+
+
+def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
+    """Describe the steps of finished jobs, except those inside composite actions. Raises UserError."""
+    jobs = (job for job in load_run(run.folder).jobs.values() if job.steps)
+    return {
+        "jobs": [{"id": job.id, "steps": list(_describe_steps(run, job, summaries)), "missing": ""} for job in jobs],
+        "schema": "coterie.run-steps/1",
+    }
+
+
+def _describe_job(run: LocalRun, job: KeptJob | StartedJob, is_run_active: bool, modified_at: str) -> JobDocument:
+    started_at = _read_start_time(run, job.log)
+    result = job if isinstance(job, KeptJob) else None
+    ended_at = _add_seconds(started_at, result.seconds) if result and started_at else modified_at
+    return {
+        "id": job.id,
+        "job": job.id.partition(" (")[0],
+        "status": result.status if result else "running" if is_run_active else "cancelled",
+        "peer": None,
+        "attempt": job.attempt if job.log else 0,
+        "started_at": started_at,
+        "ended_at": None if is_run_active and not result else ended_at,
+        "needs": [],
+        "labels": [],
+        "step": None,
+        "reason": result.reason if result else "",
+        "log": None,
+        "outputs": dict(result.outputs) if result else {},
+    }
+
+
+def _describe_steps(run: LocalRun, job: KeptJob, summaries: bool) -> Iterator[StepDocument]:
+    """Only durations are stored, so each step is taken to start when the previous one ends."""
+    started_at = _read_start_time(run, job.log) or ""
+    for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
+        ended_at = _add_seconds(started_at, step.seconds) if started_at else ""
+        yield {
+            "number": number,
+            "name": step.title,
+            "outcome": step.outcome,
+            "conclusion": step.conclusion,
+            "started_at": started_at,
+            "ended_at": ended_at,
+            "reason": step.reason,
+            "annotations": [cast("AnnotationDocument", asdict(annotation)) for annotation in step.annotations],
+            "summary": step.summary if summaries or not step.summary else None,
+        }
+        started_at = ended_at
+
+
+def _read_start_time(run: LocalRun, log: str | None) -> str | None:
+    """Return the timestamp of a log's first line, or None if the log is missing or empty."""
+    if not log:
+        return None
+    try:
+        with (run.folder / LOGS / log).open("rb") as file:
+            return file.read(TIMESTAMP_CHARS).decode().rstrip() or None
+    except OSError:
+        return None
+
+
+def _add_seconds(time: str, seconds: float) -> str:
+    return rfc3339((datetime.fromisoformat(time) + timedelta(seconds=seconds) - _EPOCH) // timedelta(milliseconds=1))
