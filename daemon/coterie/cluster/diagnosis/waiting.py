@@ -1,4 +1,7 @@
-"""Determines why a job is waiting or was skipped, from the view of its run."""
+"""Determines why a job is waiting or was skipped.
+
+Functions that the CLI shares with the daemon take JSON documents, because the views are slow to import.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
@@ -6,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from coterie.formats.humanize import listed
 
 if TYPE_CHECKING:
-    from coterie.cluster.views import JobView, RunView
+    from coterie.cluster.views import JobView
+    from coterie.formats.documents import JobDocument, RunDocument
 
 NOT_STARTED: Final = frozenset({"queued", "waiting"})
 UNSUCCESSFUL: Final = frozenset({"failure", "cancelled", "skipped"})
@@ -18,44 +22,44 @@ def find_blocked_jobs(jobs: "Sequence[JobView]") -> "list[JobView]":
     return [job for job in jobs if job.status in NOT_STARTED and unfinished.isdisjoint(job.needs)]
 
 
-def is_waiting_for_approval(run: "RunView") -> bool:
+def is_waiting_for_approval(run: "RunDocument") -> bool:
     """Return whether the run cannot make progress until someone approves a job."""
-    is_active = any(job.status in ("queued", "running") for job in run.jobs)
-    return not is_active and any(job.approvers for job in run.jobs)
+    is_active = any(job["status"] in ("queued", "running") for job in run["jobs"])
+    return not is_active and any(job.get("approvers") for job in run["jobs"])
 
 
-def explain_waiting(job: "JobView", jobs: "Sequence[JobView]", names: Mapping[str, str]) -> str:
+def explain_waiting(job: "JobDocument", jobs: "Sequence[JobDocument]", names: Mapping[str, str]) -> str:
     """Explain why a job has not started. `jobs` are all jobs of its run; `names` maps peer IDs to member names."""
     if rejections := describe_rejections(job, names):
         return "\n".join(("no member may run it:", *rejections))
-    if job.status != "waiting":
-        return job.reason or "is about to be claimed"
-    if unfinished := [other for other in _find_dependencies(job, jobs) if other.ended_at is None]:
+    if job["status"] != "waiting":
+        return job["reason"] or "is about to be claimed"
+    if unfinished := [other for other in _find_dependencies(job, jobs) if other["ended_at"] is None]:
         return f"waits for {_format_jobs(unfinished)}"
-    return job.reason or "waits for the jobs that it needs"
+    return job["reason"] or "waits for the jobs that it needs"
 
 
-def explain_skipped(job: "JobView", jobs: "Sequence[JobView]") -> str:
+def explain_skipped(job: "JobDocument", jobs: "Sequence[JobDocument]") -> str:
     """Explain why a job was skipped. `jobs` are all jobs of its run."""
-    if job.reason:
-        return job.reason
-    unsuccessful = [other for other in _find_dependencies(job, jobs) if other.status in UNSUCCESSFUL]
+    if job["reason"]:
+        return job["reason"]
+    unsuccessful = [other for other in _find_dependencies(job, jobs) if other["status"] in UNSUCCESSFUL]
     return f"its needs did not succeed: {_format_jobs(unsuccessful)}" if unsuccessful else "its `if` was false"
 
 
-def describe_rejections(job: "JobView", names: Mapping[str, str]) -> list[str]:
+def describe_rejections(job: "JobDocument", names: Mapping[str, str]) -> list[str]:
     """Return one line for each reason why members cannot run the job, with the names of those members."""
     return [
-        f"{listed([names.get(peer, peer) for peer in obstacle.peers], obstacle.count)}: {obstacle.why}"
-        for obstacle in job.refused_by
+        f"{listed([names.get(peer, peer) for peer in obstacle['peers']], obstacle['count'])}: {obstacle['why']}"
+        for obstacle in job.get("refused_by", ())
     ]
 
 
-def _find_dependencies(job: "JobView", jobs: "Sequence[JobView]") -> "list[JobView]":
-    """Return the jobs in `job.needs`. The key of a matrix job matches all of its combinations."""
-    needs = set(job.needs)
-    return [other for other in jobs if other.id in needs or other.job in needs]
+def _find_dependencies(job: "JobDocument", jobs: "Sequence[JobDocument]") -> "list[JobDocument]":
+    """Return the jobs in the job's `needs`. The key of a matrix job matches all of its combinations."""
+    needs = set(job["needs"])
+    return [other for other in jobs if other["id"] in needs or other["job"] in needs]
 
 
-def _format_jobs(jobs: "Iterable[JobView]") -> str:
-    return listed([f"{job.id} ({job.status})" for job in jobs])
+def _format_jobs(jobs: "Iterable[JobDocument]") -> str:
+    return listed([f"{job['id']} ({job['status']})" for job in jobs])

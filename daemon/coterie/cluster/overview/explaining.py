@@ -1,7 +1,9 @@
 """Builds the dashboard's view of a run's waiting jobs."""
 
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from pydantic_core import from_json, to_json
 
 from coterie.cluster.daemon_service import Service
 from coterie.cluster.diagnosis.scheduling import find_obstacles
@@ -10,6 +12,9 @@ from coterie.cluster.overview.views import ExplainView, WaitingView
 from coterie.cluster.view_building import name_of
 from coterie.cluster.views import RunView
 from coterie_protocols.clock.ops import RunId
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import JobDocument
 
 EXPLAINED_MAX: Final = 100
 """The jobs that are explained: for each of them all others are looked through."""
@@ -22,11 +27,12 @@ def explained(service: Service, view: RunView) -> ExplainView:
     assert found is not None, "it has just been shown"
     names: dict[str, str] = {peer: name_of(replica, peer) for peer in replica.state.members}
     free = replica.scheduler.claimer.free_slots()
+    jobs: list[JobDocument] = from_json(to_json(view.jobs))
     waiting = (
         WaitingView(
-            job.id, job.status, explain_waiting(job, view.jobs, names), find_obstacles(replica, found, job.id, free)
+            job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(replica, found, job["id"], free)
         )
-        for job in view.jobs
-        if job.status in NOT_STARTED
+        for job in jobs
+        if job["status"] in NOT_STARTED
     )
     return ExplainView(view.run, tuple(islice(waiting, EXPLAINED_MAX)))
