@@ -4,7 +4,6 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from coterie.api.execution_quick import body_of_submission, missing_bytes
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.performing.plans import checked_plan
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_bytes
@@ -12,7 +11,6 @@ from coterie.system.given_file import is_engine_file
 from coterie_protocols.errors import UserError
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "config" / "examples"
-REQUEST = b"POST /v1/executions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 
 
 def file(data: bytes) -> None:
@@ -33,22 +31,15 @@ def document(data: bytes) -> None:
     checked_plan(spec)
 
 
-def submission(data: bytes) -> None:
-    """The first bytes of a connection to the control socket."""
-    body = body_of_submission(data)
-    assert body is None or data.endswith(body)
-    assert missing_bytes(data) == 0 or body is None
-
-
-TARGETS: tuple[Callable[[bytes], None], ...] = (file, document, submission)
+TARGETS: tuple[Callable[[bytes], None], ...] = (file, document)
 
 
 def corpus() -> list[bytes]:
-    """The example files, their documents, and a request."""
+    """The example files and their documents."""
     texts = [path.read_text() for path in sorted(EXAMPLES.glob("*.yml"))]
     ours = [text for text in texts if is_engine_file(text)]
     documents = [spec_to_bytes(read_workflow_text(text, "example.yml")) for text in ours]
-    return [*(text.encode() for text in ours), *documents, REQUEST]
+    return [*(text.encode() for text in ours), *documents]
 
 
 def try_all(data: bytes) -> None:

@@ -4,7 +4,8 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from coterie.cluster.requests import PathText, Short, StepId
+from coterie.cluster.requests import PathText, StepId
+from coterie.formats.request_fields import Short
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
 

@@ -34,10 +34,9 @@ class Conversation(TCPServer):
 
 
 class Connection:
-    """The part of a trio stream that hypercorn uses, with sends that give up. `unread` is received first."""
+    """The part of a trio stream that hypercorn uses, with sends that give up."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self.unread = b""
         self._stream = stream
         self.socket = stream.socket
 
@@ -49,9 +48,6 @@ class Connection:
             raise trio.BrokenResourceError(f"a client read nothing for {SEND_TIMEOUT_S:g} s")
 
     async def receive_some(self, bytes_max: int) -> bytes:
-        if self.unread:
-            unread, self.unread = self.unread, b""
-            return unread
         return bytes(await self._stream.receive_some(bytes_max))
 
     async def send_eof(self) -> None:

@@ -61,7 +61,7 @@ class Guard:
         return self._large.get(scope["path"], BODY_BYTES_MAX)
 
     async def _fail(self, scope: Scope, receive: Receive, response: "_Response", error: Exception) -> None:
-        problem = problem_in(error, scope["method"], scope["path"])
+        problem = _problem_in(error, scope["method"], scope["path"])
         if response.started:
             # Too late for a document. An answer that is left unfinished makes hypercorn break the connection off.
             _log.info("stream broken off", path=scope["path"], reason=str(error))
@@ -69,7 +69,7 @@ class Guard:
         await send_problem(receive, response.send, problem)
 
 
-def problem_in(error: Exception, method: str, path: str) -> Problem:
+def _problem_in(error: Exception, method: str, path: str) -> Problem:
     """The answer to a request that raised `error`; our own bugs go to the log."""
     told = told_to_user(error)
     if told is None:

@@ -16,12 +16,10 @@ from starlette.routing import Route
 
 from coterie.api.answers import Stopping, json_answer
 from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, Connection, HttpServer
-from coterie.api.execution_quick import answer_submissions, response_of
-from coterie.api.execution_submit import PEER_UID, Submitting
 from coterie.api.guard import Application, Guard
+from coterie.api.peer_credentials import PEER_PID, PEER_UID
 from coterie.api.problems import MEDIA_TYPE, body_of, problem_of
 from coterie.api.routes.application import create_app
-from coterie.api.routes.tasks import PEER_PID
 from coterie.api.services import Services
 from coterie.api.uploads import Uploads
 from coterie.cluster.interface import Daemon
@@ -63,12 +61,11 @@ async def serve(
     """
     uploads = Uploads(incoming_dir, source_bytes_max)
     uploads.clear()
-    submitting = None if services.executions is None else Submitting(services.executions, uploads)
-    app = create_app(daemon, services, uploads, version, submitting)
+    app = create_app(daemon, services, uploads, version)
     async with trio.open_nursery() as nursery:
         if services.page is not None:
             nursery.start_soon(services.page.run, app)
-        await ControlServer(app, submitting, has_group).run(_listeners(listener))
+        await ControlServer(app, has_group).run(_listeners(listener))
 
 
 async def serve_without_daemon(
@@ -79,7 +76,7 @@ async def serve_without_daemon(
     data_dir: Path,
 ) -> None:
     """Answers every request with the same complaint, save the one to stop, until cancelled."""
-    await ControlServer(_waiting_app(complaint, stop, data_dir), None, has_group).run(_listeners(listener))
+    await ControlServer(_waiting_app(complaint, stop, data_dir), has_group).run(_listeners(listener))
 
 
 def _listeners(listener: socket.socket) -> list[trio.SocketListener]:
@@ -106,14 +103,13 @@ def _waiting_app(complaint: Callable[[], UserError], stop: Callable[[], None], d
 
 
 class ControlServer(HttpServer):
-    """Looks at who connects before it answers. Submissions of executions take a short cut by `submitting`."""
+    """Checks the credentials of each client before it serves any request."""
 
     called = "the control socket"
     connections_max = 128
 
-    def __init__(self, app: Application, submitting: Submitting | None, has_group: bool) -> None:
+    def __init__(self, app: Application, has_group: bool) -> None:
         super().__init__(app)
-        self._submitting = submitting
         self._has_group = has_group
 
     async def converse(self, connection: Connection) -> None:
@@ -126,12 +122,8 @@ class ControlServer(HttpServer):
             _log.warning("refused a client at the control socket", pid=pid, uid=uid, reason=refusal.message)
             with trio.move_on_after(IDLE_TIMEOUT_S):
                 await connection.receive_some(HEADERS_BYTES_MAX)  # or the client takes it for no connection at all
-            await connection.send_all(response_of(problem_of(refusal)))
+            await connection.send_all(_encode_rejection(refusal))
             return
-        if self._submitting is not None:
-            connection.unread = await answer_submissions(connection, self._submitting, IDLE_TIMEOUT_S)
-            if not connection.unread:
-                return
         await super().converse(connection)
 
     def _refusal(self, pid: int, uid: int) -> NotAllowed | None:
@@ -141,3 +133,11 @@ class ControlServer(HttpServer):
         if origin == "job":
             return _JOB
         return _UNKNOWN if origin == "unknown" and uid != 0 else None
+
+
+def _encode_rejection(error: NotAllowed) -> bytes:
+    """Returns a complete HTTP response, so that no request of a rejected client is ever parsed."""
+    problem = problem_of(error)
+    body = body_of(problem)
+    head = f"HTTP/1.1 {problem.status} \r\ncontent-type: {MEDIA_TYPE}\r\ncontent-length: {len(body)}\r\n\r\n"
+    return head.encode() + body

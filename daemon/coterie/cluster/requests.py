@@ -10,6 +10,7 @@ from typing import Annotated, ClassVar, Final
 
 from pydantic import ConfigDict, Field, JsonValue
 
+from coterie.formats.request_fields import OPTIONAL, Priority, Short
 from coterie_protocols.clock.ops import INPUTS_MAX, Care, Missed, Overlap, Placement
 from coterie_protocols.workflow.calls import CALLED_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
@@ -18,18 +19,11 @@ GIT_FACTS_MAX: Final = 16
 VALUES_MAX: Final = 200
 REPOSITORY_NAMES_MAX: Final = 4
 PATHS_MAX: Final = 100_000
-PRIORITY_MAX: Final = 1000.0
-KEY_CHARS_MAX: Final = 512
 EVENT_PATTERN: Final = "^[a-z_]+$"
 
-Priority = Annotated[float, Field(ge=0.0, le=PRIORITY_MAX, allow_inf_nan=False)]
-Short = Annotated[str, Field(max_length=256)]
 PathText = Annotated[str, Field(min_length=1, max_length=4096)]
 StepId = Annotated[str, Field(min_length=1, max_length=512)]
 WorkflowText = Annotated[str, Field(max_length=TEXT_CHARS_MAX)]
-
-OPTIONAL: Final = Field(json_schema_extra={"default": {}})
-"""Shows in the schema that a mapping may be left out."""
 
 Payload = Annotated[Mapping[str, JsonValue], OPTIONAL]
 Inputs = Annotated[Mapping[Short, str], Field(max_length=INPUTS_MAX), OPTIONAL]

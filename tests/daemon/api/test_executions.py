@@ -4,26 +4,20 @@ import getpass
 import json
 import os
 import socket
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
-import trio.testing
 
-from coterie.api import server
-from coterie.api.execution_quick import answer_submissions, body_of_submission, missing_bytes
-from coterie.api.execution_submit import Submitting
-from coterie.api.uploads import Uploads
+from coterie.api import connections, server
+from coterie.api.routes.executions import plan_of_run
 from coterie.client.calls.client import Client, Refused
-from coterie.engine.journal.port import StepRow
-from coterie.engine.performing.state import ExecutionState
 from coterie.engine.service import views
 from coterie.source.tree import pack_source
-from support.control_double import RUN, DaemonDouble
-from support.executions_house import document, executions_in, served_executions, shell, step
+from support.control_double import RUN, DaemonDouble, job, run
+from support.executions_house import document, served_executions, shell, step
 
 TIMEOUT_S = 60.0
 JSON = "Content-Type: application/json"
@@ -190,6 +184,13 @@ def test_plans(client: Client) -> None:
     assert refused.value.problem["status"] == 404
 
 
+def test_a_run_of_github_actions_has_a_plan_too() -> None:
+    jobs = (job("build"), job("test (a)", job="test", needs=("build",)), job("test (b)", job="test", needs=("build",)))
+    plan = plan_of_run(run(jobs=(*jobs, job("ship", needs=("test",)))))
+    assert plan["batches"] == [["build"], ["test (a)", "test (b)"], ["ship"]]
+    assert plan["needs"]["ship"] == ["test (a)", "test (b)"]
+
+
 def test_a_source_tree_comes_along(client: Client, tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
@@ -249,15 +250,6 @@ def test_a_kept_connection_submits_and_then_asks_anything(connection: socket.soc
     assert general[1].keys() == quick[0][1].keys()
 
 
-@pytest.mark.parametrize("told", [2, 70_000])
-def test_a_body_that_comes_after_its_head_is_waited_for(told: int) -> None:
-    head = b"POST /v1/executions HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % told
-    assert missing_bytes(head) == (2 if told == 2 else 0)  # what is large goes to hypercorn
-    assert missing_bytes(head + b"{") == (1 if told == 2 else 0)
-    assert missing_bytes(head[:-2]) == 0
-    assert body_of_submission(head + b"{") is None
-
-
 def test_a_large_document_comes_in_pieces(client: Client) -> None:
     begun = execute(client, *(step(f"s{number}") for number in range(5000)))
     assert sum(begun["counts"].values()) == 5000
@@ -265,41 +257,11 @@ def test_a_large_document_comes_in_pieces(client: Client) -> None:
 
 
 def test_silence_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "IDLE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.05)
     with served_executions(tmp_path) as path, socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(str(path))
         assert connection.recv(1) == b""
-
-
-PLAIN = b"POST /v1/executions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
-
-
-@pytest.mark.parametrize(
-    ("request_bytes", "body"),
-    [
-        (PLAIN, b"{}"),
-        (PLAIN.replace(b"Host", b"connection:  Keep-Alive\r\nHOST"), b"{}"),
-        (PLAIN[:-1], None),
-        (PLAIN + b"G", None),
-        (PLAIN.replace(b"HTTP/1.1", b"HTTP/1.0"), None),
-        (PLAIN.replace(b"/v1/executions", b"/v1/executions/x/cancel"), None),
-        (PLAIN.replace(b"Host: x\r\n", b""), None),
-        (PLAIN.replace(b"Host", b"Host: y\r\nHost"), None),
-        (PLAIN.replace(b"Host", b"Content-Length: 2\r\nHost"), None),
-        (PLAIN.replace(b": 2", b": +2"), None),
-        (PLAIN.replace(b": 2", b": 0000002"), None),
-        (PLAIN.replace(b"Host", b"Transfer-Encoding: chunked\r\nHost"), None),
-        (PLAIN.replace(b"Host", b"Expect: 100-continue\r\nHost"), None),
-        (PLAIN.replace(b"Host", b"connection: close\r\nHost"), None),
-        (PLAIN.replace(b"Host: x", b"Host: x\r\n folded"), None),
-        (PLAIN.replace(b"Host: x", b"Host : x"), None),
-        (PLAIN.replace(b"Host: x", b"Host: x\nEvil: 1"), None),
-        (b"", None),
-    ],
-)
-def test_only_plain_submissions_are_answered_quickly(request_bytes: bytes, body: bytes | None) -> None:
-    assert body_of_submission(request_bytes) == body
 
 
 def test_openapi_describes_the_routes(connection: socket.socket) -> None:
@@ -325,39 +287,3 @@ def test_runs_are_served_as_before(tmp_path: Path) -> None:
     with served_executions(tmp_path, DaemonDouble()) as path:
         assert Client(path).run(RUN)["run"] == RUN
         assert Client(path).runs(5)["runs"][0]["run"] == RUN
-
-
-class SubmittingClient:
-    """A connection that submits one workflow after the other, and notes when it has an answer."""
-
-    def __init__(self, count: int, told: list[str]) -> None:
-        body = json.dumps({"document": document(step("a"))}).encode()
-        head = f"POST /v1/executions HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
-        self.requests = [head.encode() + body] * count
-        self.told = told
-
-    async def receive_some(self, _: int) -> bytes:
-        await trio.testing.wait_all_tasks_blocked()  # the last execution has ended
-        return self.requests.pop() if self.requests else b""
-
-    async def send_all(self, _: bytes) -> None:
-        self.told.append("answer")
-
-
-class EndedSteps:
-    """Notes when a step has ended."""
-
-    def __init__(self, told: list[str]) -> None:
-        self.told = told
-
-    def committed(self, _: ExecutionState, rows: Sequence[StepRow], *__: object) -> None:
-        self.told += [row.state for row in rows if row.state == "completed"]
-
-
-async def test_the_answer_comes_before_the_first_step_runs(tmp_path: Path) -> None:
-    told: list[str] = []
-    executions = executions_in(tmp_path, EndedSteps(told))
-    async with executions.opened():
-        submitting = Submitting(executions, Uploads(tmp_path / "incoming", 0))
-        await answer_submissions(SubmittingClient(20, told), submitting, TIMEOUT_S)
-    assert told == ["answer", "completed"] * 20

@@ -7,9 +7,8 @@ import pytest
 
 from coterie.engine.planning.spec_document import spec_from_json
 from coterie.engine.service import measuring
-from coterie.engine.service.planning import plan_of_run, validate
+from coterie.engine.service.planning import validate
 from coterie_protocols.errors import NotFound
-from support.control_double import job, run
 from support.executions_house import document, done, executions_in, shell, step
 
 
@@ -35,13 +34,6 @@ async def test_a_document_is_told_all_that_is_wrong_with_it() -> None:
     assert (formless.valid, formless.cycles) == (False, ())
     sound = await validate(partial(spec_from_json, document(step("a"), step("b", "a"))))
     assert (sound.valid, sound.batches, sound.critical_path) == (True, (("a",), ("b",)), ("a", "b"))
-
-
-def test_a_run_of_github_actions_has_a_plan_too() -> None:
-    jobs = (job("build"), job("test (a)", job="test", needs=("build",)), job("test (b)", job="test", needs=("build",)))
-    plan = plan_of_run(run(jobs=(*jobs, job("ship", needs=("test",)))))
-    assert plan["batches"] == [["build"], ["test (a)", "test (b)"], ["ship"]]
-    assert plan["needs"]["ship"] == ["test (a)", "test (b)"]
 
 
 async def test_every_attempt_is_a_bar(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,12 +16,11 @@ from coterie.api import bodies
 from coterie.api.answers import Health, Problem, Source, Stopping, answers, described_when_asked, json_answer, use
 from coterie.api.bodies import DOCUMENT_BYTES_MAX
 from coterie.api.events import event_stream
-from coterie.api.execution_submit import EXECUTIONS_PATH, Submitting
 from coterie.api.guard import Guard
 from coterie.api.problems import MEDIA_TYPE, body_of, problem_of_status, sentence_of
 from coterie.api.routes.blobs import BLOBS_PATH, blob_routes
 from coterie.api.routes.dashboard import dashboard_routes
-from coterie.api.routes.executions import execution_routes
+from coterie.api.routes.executions import EXECUTIONS_PATH, execution_routes
 from coterie.api.routes.machine import check_routes, disk_routes, notify_routes, policy_routes
 from coterie.api.routes.members import member_routes
 from coterie.api.routes.network import bootstrap_routes, network_routes
@@ -44,9 +43,7 @@ OPENAPI_PATH = "/v1/openapi.json"
 
 
 @described_when_asked
-def create_app(
-    daemon: Daemon, services: Services, uploads: Uploads, version: str, submitting: Submitting | None
-) -> FastAPI:
+def create_app(daemon: Daemon, services: Services, uploads: Uploads, version: str) -> FastAPI:
     """The application that serves `daemon`, and those `services` that it has."""
     app = FastAPI(
         title="Coterie control socket",
@@ -64,8 +61,8 @@ def create_app(
     app.include_router(environment_routes(daemon))
     report = None if services.reporting is None else services.reporting.report
     app.include_router(check_routes(Checks(daemon, report, services.triggers, services.notifying)))
-    if services.executions is not None and submitting is not None:
-        app.include_router(execution_routes(daemon, services.executions, submitting))
+    if services.executions is not None:
+        app.include_router(execution_routes(daemon, services.executions, uploads))
     if services.triggers is not None:
         app.include_router(trigger_routes(services.triggers, uploads))
     if services.searching is not None:

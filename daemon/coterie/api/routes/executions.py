@@ -6,26 +6,36 @@ Answers are dataclasses of `coterie.engine.service.views`, turned into JSON as t
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
+from http import HTTPStatus
 from typing import Annotated, Any
 
+import trio
 from fastapi import APIRouter, Query, Request
+from pydantic import TypeAdapter, ValidationError
 from starlette.responses import Response
 
 from coterie.api import bodies
 from coterie.api.answers import answers, json_answer, use
 from coterie.api.events import execution_stream
-from coterie.api.execution_submit import EXECUTIONS_PATH, SUBMISSION, Submitting
+from coterie.api.peer_credentials import describe_peer_user
+from coterie.api.problems import RequestRefused, sentence_of
 from coterie.api.streams import EVENT_STREAM, StreamResponse
+from coterie.api.uploads import Uploads
 from coterie.cluster.interface import Daemon
 from coterie.cluster.views import RunView
-from coterie.engine.model import Json, WorkflowSpec
+from coterie.engine.model import Json, StepSpec, WorkflowSpec
+from coterie.engine.planning.plan import ExecutionPlan, batches_of, edges_of
 from coterie.engine.planning.spec_document import spec_from_json
 from coterie.engine.service import views
-from coterie.engine.service.planning import plan_of_run, validate
-from coterie.engine.service.service import Executions
+from coterie.engine.service.planning import validate
+from coterie.engine.service.service import Executions, ExecutionSubmission
 from coterie.peer.serving import closing
 from coterie_protocols.errors import NotFound, UserError
 
+EXECUTIONS_PATH = "/v1/executions"
+LARGE_BODY_BYTES = 256 * 1024
+"""A larger request body is parsed in a thread."""
+SUBMISSION = TypeAdapter(ExecutionSubmission)
 EXECUTIONS_MAX = 1000
 STEPS_MAX = 1000
 COLUMNS_MAX = 1000
@@ -36,10 +46,10 @@ Start = Annotated[int, Query(ge=0)]
 Page = Annotated[int, Query(ge=1, le=STEPS_MAX)]
 
 
-def execution_routes(daemon: Daemon, executions: Executions, submitting: Submitting) -> APIRouter:
+def execution_routes(daemon: Daemon, executions: Executions, uploads: Uploads) -> APIRouter:
     """The routes under /v1/executions, and those of /v1/workflows for plans."""
     router = APIRouter()
-    _lists(router, executions, submitting)
+    _lists(router, executions, uploads)
     _details(router, executions)
     _streams(router, executions)
     _commands(router, executions)
@@ -47,11 +57,17 @@ def execution_routes(daemon: Daemon, executions: Executions, submitting: Submitt
     return router
 
 
-def _lists(router: APIRouter, executions: Executions, submitting: Submitting) -> None:
+def _lists(router: APIRouter, executions: Executions, uploads: Uploads) -> None:
     @router.post(EXECUTIONS_PATH, **answers(views.ExecutionView, 201), openapi_extra=_submission_body())
     async def submit(request: Request) -> Response:
         """Submits an execution; it is durable and has begun when this answers."""
-        return Response(await submitting.submit(await request.body()), 201, media_type="application/json")
+        body = await request.body()
+        if len(body) > LARGE_BODY_BYTES:
+            submission = await trio.to_thread.run_sync(_parse_submission, body)
+        else:
+            submission = _parse_submission(body)
+        with uploads.taken(submission.source) as tree:
+            return json_answer(await executions.submit(submission, describe_peer_user(), tree), 201)
 
     @router.get(EXECUTIONS_PATH, **answers(views.ExecutionsView))
     async def newest(limit: Limit = 50, workflow: str | None = None) -> Response:
@@ -221,6 +237,21 @@ def _run(daemon: Daemon, run: str, otherwise: UserError) -> RunView:
         raise otherwise from None
 
 
+def plan_of_run(run: RunView) -> dict[str, Json]:
+    """The plan of a run of a GitHub Actions file, a step for each task."""
+    tasks: dict[str, list[str]] = {}
+    for job in run.jobs:
+        tasks.setdefault(job.job, []).append(job.id)
+    steps = tuple(
+        StepSpec(job.id, "job", needs=tuple(id_ for need in job.needs for id_ in tasks.get(need, ())))
+        for job in run.jobs
+    )
+    spec = WorkflowSpec(id=run.workflow, steps=steps)
+    index = {step.id: position for position, step in enumerate(steps)}
+    batches = batches_of(edges_of([step.needs for step in steps], index))
+    return ExecutionPlan(spec, tuple(batches)).to_json()
+
+
 def _sound(plan: Mapping[str, Json]) -> views.ValidationView:
     """The plan of a run as one without problems: it was planned before the run began."""
     listed: list[list[str]] = plan["batches"]
@@ -229,6 +260,15 @@ def _sound(plan: Mapping[str, Json]) -> views.ValidationView:
 
 def _same(spec: WorkflowSpec) -> WorkflowSpec:
     return spec
+
+
+def _parse_submission(body: bytes) -> ExecutionSubmission:
+    """Raises RequestRefused if the body is invalid."""
+    try:
+        return SUBMISSION.validate_json(body)
+    except ValidationError as error:
+        problems = [{**problem, "loc": ("body", *problem["loc"])} for problem in error.errors(include_url=False)]
+        raise RequestRefused(HTTPStatus.UNPROCESSABLE_ENTITY, sentence_of(problems)) from None
 
 
 def _submission_body() -> dict[str, Any]:

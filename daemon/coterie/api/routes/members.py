@@ -11,7 +11,7 @@ from coterie.api import bodies
 from coterie.api.answers import answers, json_answer, use
 from coterie.cluster.members import views
 from coterie.cluster.members.membership import Membership
-from coterie.cluster.requests import Short
+from coterie.formats.request_fields import Short
 from coterie_protocols.clock.ops import Role
 
 

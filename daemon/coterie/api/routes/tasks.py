@@ -3,7 +3,6 @@
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from contextvars import ContextVar
 from typing import Annotated, Final
 
 from fastapi import APIRouter, Query
@@ -12,15 +11,13 @@ from starlette.responses import Response
 
 from coterie.api import bodies
 from coterie.api.answers import answers, json_answer, use
+from coterie.api.peer_credentials import PEER_PID
 from coterie.api.streams import StreamResponse
 from coterie.cluster.tasks import views
 from coterie.cluster.tasks.tasks import Tasks
 
 LOOK_S_MAX: Final = 20.0
 """The wait of one request for the end of a task; a client that wants more asks again."""
-
-PEER_PID: ContextVar[int] = ContextVar("coterie_control_peer_pid")
-"""The process at the other end of the connection that is being served."""
 
 
 def task_routes(tasks: Tasks) -> APIRouter:

@@ -5,7 +5,7 @@ from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import ConfigDict, Field, JsonValue
 
-from coterie.cluster.requests import Priority
+from coterie.formats.request_fields import Priority
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Care
 
 TAGS_MAX: Final = 16

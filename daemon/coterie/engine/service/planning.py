@@ -5,12 +5,11 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.views import RunView
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from coterie.engine.model import Json, StepSpec, WorkflowSpec
+from coterie.engine.model import Json, WorkflowSpec
 from coterie.engine.planning.cycles import cycles
-from coterie.engine.planning.plan import ExecutionPlan, batches_of, edges_of, make_plan
+from coterie.engine.planning.plan import ExecutionPlan, make_plan
 from coterie.engine.planning.spec_values import InvalidSpec, SpecProblem
 from coterie.engine.service.reading import Reading
 from coterie.engine.service.views import ProblemView, ValidationView
@@ -91,18 +90,3 @@ def _unsound(problems: tuple[SpecProblem, ...], spec: WorkflowSpec | None) -> Va
         }
         found = [tuple(spec.steps[position].id for position in cycle) for cycle in cycles(needs)]
     return ValidationView(False, tuple(told), tuple(found), (), ())
-
-
-def plan_of_run(run: RunView) -> dict[str, Json]:
-    """The plan of a run of a GitHub Actions file, a step for each task."""
-    tasks: dict[str, list[str]] = {}
-    for job in run.jobs:
-        tasks.setdefault(job.job, []).append(job.id)
-    steps = tuple(
-        StepSpec(job.id, "job", needs=tuple(id_ for need in job.needs for id_ in tasks.get(need, ())))
-        for job in run.jobs
-    )
-    spec = WorkflowSpec(id=run.workflow, steps=steps)
-    index = {step.id: position for position, step in enumerate(steps)}
-    batches = batches_of(edges_of([step.needs for step in steps], index))
-    return ExecutionPlan(spec, tuple(batches)).to_json()

@@ -10,7 +10,6 @@ import structlog
 import trio
 from pydantic import ConfigDict, Field
 
-from coterie.cluster.requests import KEY_CHARS_MAX, OPTIONAL, Priority, Short
 from coterie.engine import commands
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.journal.port import ExecutionRecord
@@ -28,6 +27,7 @@ from coterie.engine.service.planning import Planning
 from coterie.engine.service.reading import Reading
 from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
+from coterie.formats.request_fields import OPTIONAL, Priority, Short
 from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.sandbox.processes.tracking import kill_orphans, tracking_prefix
 from coterie.system.wall_clock import unix_ms
@@ -36,6 +36,7 @@ from coterie_protocols.errors import TryLater
 
 JOURNAL_FILE: Final = "engine.db"
 DIRECTORY: Final = "executions"
+KEY_CHARS_MAX: Final = 512
 LARGE_DOCUMENT_STEPS: Final = 500
 """Workflows with so many steps are read and planned in a thread, so that nobody waits for it."""
 
