@@ -33,7 +33,8 @@ HOSTILE = 'a"b\\\n<script>&amp;\x1b[31m\u202e]]>'
 
 def drawing(needs: Mapping[str, str], states: Mapping[str, str] | None = None) -> Drawing:
     steps = tuple(StepSpec(id_, "shell", tuple(each.split())) for id_, each in needs.items())
-    return drawing_of_plan(make_plan(WorkflowSpec("w", name="W", steps=steps)), states)
+    plan = make_plan(WorkflowSpec("w", name="W", steps=steps))
+    return drawing_of_plan(plan.spec, plan.order, states)
 
 
 DIAMOND = {"fetch": "", "left": "fetch", "right": "fetch", "join": "left right"}

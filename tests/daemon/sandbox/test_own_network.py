@@ -19,8 +19,7 @@ from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, Isol
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobCommand, job_processes
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.processes.own_network import name_servers
-from coterie.sandbox.processes.system_calls import LIBC
-from coterie.sandbox.processes.walls import CLONE_NEWNET
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
 from coterie.sandbox.workspace import Workspace, make_workspace
 from namespaces.lab import Lab, Machine, require_lab
 from support.runner_tasks import QUICK, Bench, one_job
@@ -191,7 +190,7 @@ $PYTHON - <<'END'
 import shutil
 from coterie.sandbox.processes.own_network import NetworkGateway
 from coterie.sandbox.processes.system_calls import unshare
-from coterie.sandbox.processes.walls import CLONE_NEWNET
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET
 gateway = NetworkGateway(shutil.which("slirp4netns"), [], [])
 unshare(CLONE_NEWNET)
 gateway.connect()

@@ -102,7 +102,7 @@ def _engine_plan(file: Path, event: str | None, as_json: bool, graph: Form | Non
     if graph:
         from coterie.engine.pictures.drawing import drawing_of_plan
 
-        _draw(drawing_of_plan(planned), graph, output)
+        _draw(drawing_of_plan(planned.spec, planned.order), graph, output)
     elif as_json:
         print_json(planned.to_json())
     else:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from coterie.engine.planning.plan import ExecutionPlan
+from coterie.engine.model import WorkflowSpec
 from coterie_protocols.workflow.model import Plan
 
 BATCHES_MAX: Final = 40
@@ -38,12 +38,14 @@ class Drawing:
     edges: Sequence[Edge]
 
 
-def drawing_of_plan(plan: ExecutionPlan, states: Mapping[str, str] | None = None) -> Drawing:
-    """A planned workflow; with `states` (by step id), a run of it."""
-    steps, known = plan.spec.steps, states or {}
-    positions = list(chain.from_iterable(plan.order))
+def drawing_of_plan(
+    spec: WorkflowSpec, order: Sequence[Sequence[int]], states: Mapping[str, str] | None = None
+) -> Drawing:
+    """Draws a workflow, or a run of it if `states` (by step id) is given. `order` is `ExecutionPlan.order`."""
+    steps, known = spec.steps, states or {}
+    positions = list(chain.from_iterable(order))
     place = {steps[position].id: number for number, position in enumerate(positions)}
-    batch_of = [number for number, batch in enumerate(plan.order) for _ in batch]
+    batch_of = [number for number, batch in enumerate(order) for _ in batch]
     nodes = [
         DrawnNode(step.id, step.name or step.id, step.type, known.get(step.id), batch)
         for step, batch in zip((steps[position] for position in positions), batch_of, strict=True)
@@ -53,7 +55,7 @@ def drawing_of_plan(plan: ExecutionPlan, states: Mapping[str, str] | None = None
         for number, position in enumerate(positions)
         for need in dict.fromkeys(steps[position].needs)
     ]
-    return Drawing(plan.spec.name or plan.spec.id, nodes, edges)
+    return Drawing(spec.name or spec.id, nodes, edges)
 
 
 def drawing_of_actions_plan(plan: Plan, states: Mapping[str, str] | None = None) -> Drawing:

@@ -97,7 +97,7 @@ class ExecutionPlan:
         from coterie.engine.pictures.drawing import drawing_of_plan
         from coterie.engine.pictures.text import text
 
-        return text(drawing_of_plan(self)).rstrip()
+        return text(drawing_of_plan(self.spec, self.order)).rstrip()
 
     @property
     def batches(self) -> tuple[tuple[str, ...], ...]:

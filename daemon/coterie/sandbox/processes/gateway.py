@@ -16,8 +16,7 @@ import subprocess
 import threading
 
 from coterie.sandbox.processes.landlock import lock_in
-from coterie.sandbox.processes.system_calls import MS_PRIVATE, MS_REC, mount, unshare
-from coterie.sandbox.processes.walls import CLONE_NEWNS
+from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_PRIVATE, MS_REC, mount, unshare
 
 READY_S_MAX = 10
 CONNECTIONS_MAX = 400

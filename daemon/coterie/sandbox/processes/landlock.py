@@ -8,6 +8,7 @@ import os
 import stat
 from collections.abc import Iterator
 
+from coterie.sandbox.processes.permissions import DEVICES, KEPT_BY_ROOT
 from coterie.sandbox.processes.system_calls import (
     LANDLOCK_ADD_RULE,
     LANDLOCK_CREATE_RULESET,
@@ -15,7 +16,6 @@ from coterie.sandbox.processes.system_calls import (
     call,
     renounce_privileges,
 )
-from coterie.sandbox.processes.walls import DEVICES, KEPT_BY_ROOT
 
 ABI_MIN = 2  # the first that lets a file be renamed into another folder; Linux 5.19
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _TRUNCATE = 1, 2, 4, 8, 1 << 14

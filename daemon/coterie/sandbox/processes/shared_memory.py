@@ -8,8 +8,17 @@ import fcntl
 import os
 
 from coterie.sandbox.processes.process_table import open_files, writable_paths
-from coterie.sandbox.processes.system_calls import MS_NODEV, MS_NOSUID, MS_PRIVATE, mount, remove_segment, unshare
-from coterie.sandbox.processes.walls import CLONE_NEWIPC, CLONE_NEWNS, shared_memory_options
+from coterie.sandbox.processes.system_calls import (
+    CLONE_NEWIPC,
+    CLONE_NEWNS,
+    MS_NODEV,
+    MS_NOSUID,
+    MS_PRIVATE,
+    mount,
+    remove_segment,
+    unshare,
+)
+from coterie.sandbox.processes.walls import shared_memory_options
 
 FOLDER = "/dev/shm"
 _SEGMENTS = "/proc/sysvipc/shm"

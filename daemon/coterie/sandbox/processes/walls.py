@@ -15,7 +15,13 @@ import struct
 
 from coterie.sandbox.processes.layers import attach_layer, enter_own_root, make_layer, mounted_below
 from coterie.sandbox.processes.own_network import NetworkGateway, name_servers
+from coterie.sandbox.processes.permissions import DEVICES, KEPT_BY_ROOT
 from coterie.sandbox.processes.system_calls import (
+    CLONE_NEWIPC,
+    CLONE_NEWNET,
+    CLONE_NEWNS,
+    CLONE_NEWPID,
+    CLONE_NEWUTS,
     DESCRIPTOR_MAX,
     MS_NODEV,
     MS_NOEXEC,
@@ -32,19 +38,11 @@ from coterie.sandbox.processes.system_calls import (
 )
 from coterie.sandbox.processes.users import READ_ALL, ROOT, Subordinate, enter_namespaces, offer_root
 
-CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWIPC = 0x00020000, 0x04000000, 0x08000000
-CLONE_NEWPID, CLONE_NEWNET = 0x20000000, 0x40000000
 PRIVATE = ("/tmp", "/var/tmp")
-DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "fuse", "kvm", "dri", "nvidiactl", "nvidia-uvm")
-"""The devices that jobs see if there are such; who may use them is still the host's to say."""
 _EMPTY = "size=1m,mode=755"
 _SHARED_MEMORY_SPARE = 64 * 2**20
 _LINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "fd/2", "ptmx": "pts/ptmx"}
 _PROC_OF_THE_HOST = ("sys", "sysrq-trigger", "irq", "bus")
-# What root keeps, to unpack archives and to change users: chown, dac_override, fowner, fsetid, kill, setgid, setuid,
-# net_bind_service and sys_chroot; and setfcap, without which it is no root in a namespace of its own (`unshare -Ur`);
-# capabilities(7), user_namespaces(7).
-KEPT_BY_ROOT = (0, 1, 3, 4, 5, 6, 7, 10, 18, 31)
 _NAME_SERVERS = "/etc/resolv.conf"
 _OF_SERVICES = "/run"
 """The folder where servers keep their sockets; they can be installed where the job has a layer over the machine."""
