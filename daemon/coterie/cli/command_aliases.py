@@ -5,16 +5,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from coterie.cli.workflow.group import COMMANDS as OF_WORKFLOW
+from coterie.cli.workflow.group import SYNONYMS
 
 ALIASES: Final[Mapping[str, str]] = {
     **{name: f"workflow {name}" for commands in OF_WORKFLOW.values() for name in commands},
-    "ps": "workflow list",
-    "ls": "workflow list",
-    "view": "workflow status",
-    "inspect": "workflow status",
-    "wait": "workflow watch",
-    "kill": "workflow cancel",
-    "validate": "workflow plan",
+    **{name: f"workflow {command}" for name, command in SYNONYMS.items()},
     "start": "up",
     "stop": "down",
     "info": "status",

@@ -9,9 +9,9 @@ from typing import NoReturn, cast
 
 import click
 
-from coterie.cli.lazy import RootGroup
 from coterie.cli.render.output import print_error
 from coterie.cli.render.terminal_text import take_all_text
+from coterie.cli.root_group import RootGroup
 from coterie_protocols.errors import UserError
 
 EXIT_INTERRUPTED = 130

@@ -94,9 +94,19 @@ COMMANDS = {
         "schema": ("coterie.cli.workflow.plan:schema", "Print the JSON Schema of `coterie: 1` files."),
     },
 }
+SYNONYMS = {
+    "ps": "list",
+    "ls": "list",
+    "view": "status",
+    "inspect": "status",
+    "wait": "watch",
+    "kill": "cancel",
+    "validate": "plan",
+}
+"""The names that other tools use for these commands."""
 
 
-@click.group("workflow", cls=LazyGroup, where=COMMANDS)
+@click.group("workflow", cls=LazyGroup, where=COMMANDS, synonyms=SYNONYMS)
 def workflow() -> None:
     """Run workflows here or on the coterie, and look at their runs.
 
