@@ -8,7 +8,8 @@ from typing import IO, Final
 
 from coterie.agents.quoting import call, last_that_fit, named, quoted
 from coterie.cli.render.formatting import count, short_run
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RunDocument
 from coterie_protocols.errors import NotFound, UserError, names_like
 
 ARTIFACT_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -16,10 +17,10 @@ TEXT_BYTES_MAX: Final = 64 * 1024
 FILES_SHOWN: Final = 100
 
 
-def list_artifacts(client: Client, run: Document) -> str:
+def list_artifacts(client: Client, run: RunDocument) -> str:
     """The artifacts of a run with their sizes."""
     short = short_run(run["run"])
-    found: list[Document] = client.artifacts(run["run"])["artifacts"]
+    found = client.artifacts(run["run"])["artifacts"]
     if not found:
         return f"run {short} has no artifacts; jobs keep files by the action actions/upload-artifact"
     lines = [f"- {named(each['name'])}: {each['size_bytes']:,} bytes" for each in found[:FILES_SHOWN]]
@@ -28,7 +29,7 @@ def list_artifacts(client: Client, run: Document) -> str:
     return "\n".join([heading, *lines, *more, f"next: {call('get_artifact', run=short, name=found[0]['name'])}"])
 
 
-def read_artifact(client: Client, run: Document, name: str, file: str) -> str:
+def read_artifact(client: Client, run: RunDocument, name: str, file: str) -> str:
     """The files in an artifact, or the text of one; of an artifact with a single file that is shown at once.
 
     Raises NotFound, and UserError for what is too large to look into.
@@ -48,7 +49,7 @@ def read_artifact(client: Client, run: Document, name: str, file: str) -> str:
             raise UserError(f"the artifact is no sound zip file: {error}", download) from None
 
 
-def _look_into(archive: IO[bytes], run: Document, name: str, file: str) -> str:
+def _look_into(archive: IO[bytes], run: RunDocument, name: str, file: str) -> str:
     with zipfile.ZipFile(archive) as opened:
         entries = {each.filename: each.file_size for each in opened.infolist() if not each.is_dir()}
         wanted = file or (next(iter(entries)) if len(entries) == 1 else "")
@@ -60,7 +61,7 @@ def _look_into(archive: IO[bytes], run: Document, name: str, file: str) -> str:
             return _shown(wanted, entries[wanted], content.read(TEXT_BYTES_MAX), short_run(run["run"]))
 
 
-def _listing(run: Document, name: str, entries: dict[str, int]) -> str:
+def _listing(run: RunDocument, name: str, entries: dict[str, int]) -> str:
     lines = [f"- {named(file)}: {size:,} bytes" for file, size in list(entries.items())[:FILES_SHOWN]]
     more = [f"and {len(entries) - FILES_SHOWN} more"] if len(entries) > FILES_SHOWN else []
     first: Sequence[str] = list(entries)[:1]

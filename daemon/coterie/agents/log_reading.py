@@ -9,7 +9,8 @@ from coterie.cli.render.formatting import short_run
 from coterie.cli.render.log_blocks import blocks_of
 from coterie.cli.render.log_text import readable
 from coterie.cli.workflow.targets import find_job
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RunDocument
 from coterie_protocols.errors import NotFound
 
 HIDDEN_MAX: Final = 200
@@ -18,7 +19,7 @@ _WORTH_READING: Final = ("failure", "running", "cancelled", "success")
 """The results of the job whose log is meant where none is named, the best first."""
 
 
-def log_part(client: Client, run: Document, job: str, lines: int, search: str, before: int) -> str:
+def log_part(client: Client, run: RunDocument, job: str, lines: int, search: str, before: int) -> str:
     """The last lines of a log, so many at most; with `before` only those above that line.
 
     Raises NotFound for a job that is not there, or has no log yet.
@@ -82,7 +83,7 @@ def _readable(first: int, block: str) -> Iterator[tuple[int, str]]:
             yield number, text
 
 
-def _job_meant(run: Document) -> str:
+def _job_meant(run: RunDocument) -> str:
     """The first job that failed, else one that runs, else any that has a log."""
     begun = [job for job in run["jobs"] if job["status"] in _WORTH_READING]
     if not begun:

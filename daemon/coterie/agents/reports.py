@@ -8,7 +8,8 @@ from coterie.agents.quoting import call, named, quoted, quoted_text
 from coterie.cli.render.failed_steps import FailedStep, failures_of
 from coterie.cli.render.formatting import age, ago, count, duration, peer_names, ran_for, seconds_between, short_run
 from coterie.cli.workflow.status import rerun_command
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import JobStepsDocument, MemberDocument, RunDocument
 
 JOBS_SHOWN: Final = 20
 FAILURES_SHOWN: Final = 3
@@ -20,31 +21,31 @@ ENDED: Final = frozenset({"success", "failure", "cancelled"})
 _ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", "success", "skipped")
 
 
-def run_report(client: Client, run: Document) -> str:
+def run_report(client: Client, run: RunDocument) -> str:
     """The run, its jobs, and of those that failed the last lines and what was pointed out."""
     lines = [run_line(run), *_jobs(run, peer_names(client.members()))]
     if run["status"] in ("failure", "cancelled"):
-        steps: list[Document] = client.run_steps(run["run"])["jobs"]
+        steps = client.run_steps(run["run"])["jobs"]
         lines += _failures(failures_of(client, run, steps))
         lines += _annotations(steps)
     return "\n".join([*lines, f"next: {next_call(run)}"])
 
 
-def run_line(run: Document) -> str:
+def run_line(run: RunDocument) -> str:
     """The run on one line."""
     took = duration(seconds_between(run["submitted_at"], run["ended_at"]))
     time = f"{run['submitted_at']} ({age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {took}"
     return f"run {short_run(run['run'])}: {run['status']}, workflow {named(run['workflow'])}, {run['event']}, {time}"
 
 
-def waits_for_people(run: Document) -> bool:
+def waits_for_people(run: RunDocument) -> bool:
     """Does nothing of the run go on before somebody approves it?"""
-    jobs: list[Document] = run["jobs"]
+    jobs = run["jobs"]
     going_on = any(job["status"] in ("queued", "running") for job in jobs)
     return run["status"] not in ENDED and not going_on and any(job.get("approvers") for job in jobs)
 
 
-def next_call(run: Document) -> str:
+def next_call(run: RunDocument) -> str:
     """Names the call that an agent would make now."""
     name = short_run(run["run"])
     failed = [job["id"] for job in run["jobs"] if job["status"] == "failure"]
@@ -62,9 +63,9 @@ def next_call(run: Document) -> str:
     return call("explain_run", run=name)
 
 
-def _jobs(run: Document, names: Mapping[str, str]) -> Iterator[str]:
+def _jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """The jobs that did not succeed come first."""
-    jobs: list[Document] = sorted(run["jobs"], key=lambda job: _ORDER.index(job["status"]))
+    jobs = sorted(run["jobs"], key=lambda job: _ORDER.index(job["status"]))
     for job in jobs[:JOBS_SHOWN]:
         took = f" after {ran_for(job)}" if job["ended_at"] and job["started_at"] else ""
         where = f" on {named(names.get(job['peer'], job['peer']))}" if job["peer"] else ""
@@ -83,7 +84,7 @@ def _failures(failed: Mapping[str, FailedStep]) -> Iterator[str]:
         yield f"more jobs failed: {', '.join(map(named, list(failed)[FAILURES_SHOWN:]))}"
 
 
-def _annotations(jobs: Sequence[Document]) -> Iterator[str]:
+def _annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[str]:
     """Errors that name a file, or say more than why the step failed."""
     found = [
         f"{':'.join(str(part) for part in (each['file'], each['line']) if part)} {each['message']}".strip()
@@ -121,7 +122,7 @@ def coterie_report(client: Client) -> str:
     return "\n".join([*lines, f"next: {call('list_runs')}"])
 
 
-def _member(member: Document) -> str:
+def _member(member: MemberDocument) -> str:
     """A machine, whether it is there, and what it offers."""
     name = named(member["name"] or member["peer"])
     if member["state"] not in _HERE:

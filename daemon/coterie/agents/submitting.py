@@ -5,8 +5,9 @@ from pathlib import Path
 
 from coterie.cli.options import WorkflowPath, is_engine_workflow
 from coterie.cli.workflow.submission import submit_file
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.client import Client as Handles
+from coterie.formats.documents import RunDocument
 from coterie.p2p.runs import input_text
 from coterie.p2p.workflows import as_file
 from coterie_protocols.errors import UserError
@@ -15,7 +16,7 @@ Value = str | int | float | bool
 """The types that an input of a workflow may have."""
 
 
-def submit_workflow(client: Client, workflow: str, inputs: Mapping[str, Value], event: str) -> Document:
+def submit_workflow(client: Client, workflow: str, inputs: Mapping[str, Value], event: str) -> RunDocument:
     """Submits it, with the source tree around the file if a step needs it; a text has none. Returns coterie.run/1.
 
     Raises UserError for what the coterie cannot run.
@@ -29,7 +30,7 @@ def submit_workflow(client: Client, workflow: str, inputs: Mapping[str, Value], 
         return _submit(client, file, inputs, event)
 
 
-def _submit(client: Client, file: Path, inputs: Mapping[str, Value], event: str) -> Document:
+def _submit(client: Client, file: Path, inputs: Mapping[str, Value], event: str) -> RunDocument:
     if is_engine_workflow(file):
         if event:
             raise UserError("event is for GitHub Actions files", "leave it out")

@@ -18,7 +18,8 @@ from coterie.agents.submitting import Value, submit_workflow
 from coterie.cli.render.formatting import short_run
 from coterie.cli.workflow.explain import explain_run as explain_jobs
 from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
-from coterie.client.calls.client import Client, Document, find_client
+from coterie.client.calls.client import Client, find_client
+from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.workers import TASK_EVENT
 
@@ -153,13 +154,13 @@ READING: Final[tuple[Callable[..., str], ...]] = (
 ACTING: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run)
 
 
-def _seen(name: str) -> tuple[Client, Document]:
+def _seen(name: str) -> tuple[Client, RunDocument]:
     """A run of the coterie, or one that `coterie run` kept here, and whom to ask about it."""
     client, found = find_run_with(find_client(None), name)
     return client, _of_coterie(found)
 
 
-def _of_coterie(found: Document) -> Document:
+def _of_coterie(found: RunOrExecutionDocument) -> RunDocument:
     if is_execution(found):
         raise UserError(
             f"{found['id']} is an execution of this machine's engine, for which there is no tool",

@@ -113,7 +113,9 @@ class Client:
         """
         wanted = schedule_of(schedule)
         prepared = prepare(what, None if isinstance(source, bool) else Path(source))
-        return register_scheduled(self.calls, name, prepared, inputs or {}, wanted, with_source=source is not False)
+        return dict(
+            register_scheduled(self.calls, name, prepared, inputs or {}, wanted, with_source=source is not False)
+        )
 
     def execution(self, name: str) -> Execution:
         """One execution: by id, unique prefix of it, @last, @last-failed, or a workflow's id. Raises Refused."""

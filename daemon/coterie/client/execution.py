@@ -1,11 +1,12 @@
 """One execution in the daemon, as a handle to look at it and to give it commands."""
 
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.client_executions import ENDED
 from coterie.client.calls.connection import Refused, lines_of
+from coterie.formats.documents import ExecutionDocument
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ class Execution:
     """
 
     def __init__(
-        self, calls: Client, document: Document, returned: "Callable[[WorkflowResult], Any] | None" = None
+        self, calls: Client, document: ExecutionDocument, returned: "Callable[[WorkflowResult], Any] | None" = None
     ) -> None:
         self._calls = calls
         self.document = document
@@ -36,17 +37,17 @@ class Execution:
     @property
     def id(self) -> str:
         """Its id, `ex-...`."""
-        return str(self.document["id"])
+        return self.document["id"]
 
     @property
     def workflow(self) -> str:
         """The id of its workflow."""
-        return str(self.document["workflow"])
+        return self.document["workflow"]
 
     @property
     def status(self) -> str:
         """pending, running, paused, completed, failed or cancelled."""
-        return str(self.document["status"])
+        return self.document["status"]
 
     @property
     def done(self) -> bool:
@@ -56,25 +57,22 @@ class Execution:
     @property
     def counts(self) -> Mapping[str, int]:
         """Counts the steps by state."""
-        counts: Mapping[str, int] = self.document["counts"]
-        return counts
+        return self.document["counts"]
 
     @property
     def reason(self) -> str:
         """The reason why it failed, was cancelled, or waits."""
-        return str(self.document["reason"] or "")
+        return self.document["reason"]
 
     @property
     def outputs(self) -> Mapping[str, Any]:
         """The outputs of the workflow, once it has completed."""
-        outputs: Mapping[str, Any] = self.document["outputs"]
-        return outputs
+        return self.document["outputs"]
 
     @property
     def asks(self) -> list[Document]:
         """The open questions to people: step, form (a JSON Schema), deadline_at. See `answer`."""
-        asks: list[Document] = self.document["asks"]
-        return asks
+        return cast(list[Document], self.document["asks"])
 
     # --- looking ---
 
@@ -98,7 +96,7 @@ class Execution:
 
     def steps(self) -> Iterator[Document]:
         """Every step: id, position, name, type, state, attempt, times, reason, needs."""
-        return self._calls.all_steps(self.id)
+        return cast(Iterator[Document], self._calls.all_steps(self.id))
 
     def result(self, step: str | None = None) -> Any:
         """The result of a step, as JSON. Raises Refused if it has not completed.
@@ -125,12 +123,11 @@ class Execution:
 
     def explain(self, step: str | None = None) -> list[Document]:
         """Explains the state of a step, or of each that did not simply complete: step, state, why, history."""
-        steps: list[Document] = self._calls.explain(self.id, step)["steps"]
-        return steps
+        return cast(list[Document], self._calls.explain(self.id, step)["steps"])
 
     def metrics(self) -> Document:
         """Durations, waits, retries, parallel efficiency."""
-        return self._calls.execution_metrics(self.id)
+        return cast(Document, self._calls.execution_metrics(self.id))
 
     # --- commands; each raises Refused where the execution is in no state for it ---
 
@@ -176,7 +173,7 @@ class Execution:
                 self.document = document
             yield event, document
 
-    def _now(self, document: Document) -> "Execution":
+    def _now(self, document: ExecutionDocument) -> "Execution":
         self.document = document
         return self
 
@@ -210,13 +207,13 @@ class _Results(Mapping[str, Any]):
         return f"<results of {self._execution}: {', '.join(self)}>"
 
 
-def _result(calls: Client, document: Document) -> "WorkflowResult":
+def _result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
     from datetime import datetime
 
     from coterie.engine.outcome import WorkflowResult
 
     errors = _errors(calls, document)
-    began, ended = (document[key] and datetime.fromisoformat(document[key]) for key in ("started_at", "ended_at"))
+    began, ended = (datetime.fromisoformat(at) if at else None for at in (document["started_at"], document["ended_at"]))
     return WorkflowResult(
         workflow_id=document["workflow"],
         execution_id=document["id"],
@@ -241,7 +238,7 @@ def _tracebacks(calls: Client, execution: str, failed: list[str]) -> dict[str, s
     return found
 
 
-def _errors(calls: Client, document: Document) -> dict[str, str]:
+def _errors(calls: Client, document: ExecutionDocument) -> dict[str, str]:
     found: dict[str, str] = {}
     if document["counts"].get("failed"):
         for step in calls.all_steps(document["id"]):

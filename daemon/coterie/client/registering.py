@@ -9,6 +9,7 @@ from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import Refused
 from coterie.client.request import PreparedWorkflow, all_steps, upload_tree
 from coterie.client.schedule import Schedule
+from coterie.formats.documents import RegistrationDocument
 
 _PLACE: Final = re.compile(r"^\S+?:(\d+):\d+: ", re.MULTILINE)
 
@@ -23,7 +24,7 @@ def register_scheduled(
     priority: float | None = None,
     with_source: bool = True,
     say: Callable[[str], None] | None = None,
-) -> Document:
+) -> RegistrationDocument:
     """Registers it, with its source tree, in the place of an earlier one of that name (coterie.registration/1).
 
     Without labels this machine runs it, with the interpreter of this process; else a machine that offers them does,

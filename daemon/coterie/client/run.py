@@ -3,8 +3,9 @@
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.connection import lines_of
+from coterie.formats.documents import RunDocument
 
 if TYPE_CHECKING:
     from coterie.engine.model import WorkflowSpec
@@ -31,7 +32,7 @@ class Run:
     def __init__(
         self,
         calls: Client,
-        document: Document,
+        document: RunDocument,
         spec: "WorkflowSpec | None" = None,
         placement: Literal["run", "job"] = "job",
         notes: tuple[str, ...] = (),
@@ -49,12 +50,12 @@ class Run:
     @property
     def id(self) -> str:
         """Its id, the same on every peer."""
-        return str(self.document["run"])
+        return self.document["run"]
 
     @property
     def status(self) -> str:
         """queued, running, success, failure or cancelled."""
-        return str(self.document["status"])
+        return self.document["status"]
 
     @property
     def done(self) -> bool:
@@ -65,7 +66,7 @@ class Run:
     def outputs(self) -> Mapping[str, Any]:
         """The outputs of the workflow so far; of a GitHub Actions file the outputs of each job, by id."""
         if self._spec is None:
-            return {str(job["id"]): job["outputs"] for job in self.document["jobs"] if job["outputs"]}
+            return {job["id"]: job["outputs"] for job in self.document["jobs"] if job["outputs"]}
         from coterie.engine.spread.document import outputs_of
 
         return outputs_of(self.document, self._spec, self._placement)
@@ -80,18 +81,16 @@ class Run:
     @property
     def errors(self) -> Mapping[str, str]:
         """The errors of its failed steps, by id."""
-        jobs: list[Document] = self.document["jobs"]
+        jobs = self.document["jobs"]
         return {
-            str(job["id"]): str(job["outputs"].get("error") or job["reason"])
-            for job in jobs
-            if job["status"] == "failure"
+            job["id"]: str(job["outputs"].get("error") or job["reason"]) for job in jobs if job["status"] == "failure"
         }
 
     @property
     def peers(self) -> Mapping[str, str]:
         """The peer that ran or runs each step, by id."""
-        jobs: list[Document] = self.document["jobs"]
-        return {str(job["id"]): str(job["peer"]) for job in jobs if job["peer"]}
+        jobs = self.document["jobs"]
+        return {job["id"]: str(job["peer"]) for job in jobs if job["peer"]}
 
     def refresh(self) -> "Run":
         """Asks the daemon again, and returns itself."""

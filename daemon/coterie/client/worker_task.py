@@ -5,10 +5,11 @@ from time import monotonic, sleep
 from traceback import print_exception
 from typing import Any
 
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.client_tasks import LOOK_S
 from coterie.client.calls.connection import DaemonNotRunning, Refused, StreamEnded
 from coterie.client.run import ENDED
+from coterie.formats.documents import TaskDocument
 
 REASON_CHARS_MAX = 512
 NOT_YOURS = "not-your-task"
@@ -35,7 +36,7 @@ class WorkerTask:
     just ends the block.
     """
 
-    def __init__(self, calls: Client, document: Document) -> None:
+    def __init__(self, calls: Client, document: TaskDocument) -> None:
         self._calls = calls
         self.document = document
 
@@ -45,12 +46,12 @@ class WorkerTask:
     @property
     def id(self) -> str:
         """Its id, the same on every peer."""
-        return str(self.document["task"])
+        return self.document["task"]
 
     @property
     def name(self) -> str:
         """The name that its submitter gave it."""
-        return str(self.document["name"])
+        return self.document["name"]
 
     @property
     def input(self) -> Any:
@@ -65,12 +66,12 @@ class WorkerTask:
     @property
     def status(self) -> str:
         """queued, running, success, failure or cancelled."""
-        return str(self.document["status"])
+        return self.document["status"]
 
     @property
     def reason(self) -> str:
         """The reason why it failed, or was cancelled."""
-        return str(self.document["reason"])
+        return self.document["reason"]
 
     @property
     def done(self) -> bool:

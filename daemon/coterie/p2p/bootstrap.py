@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import anyio
 from anyio.to_thread import run_sync
@@ -165,7 +165,7 @@ class NATHelper:
 def _network(part: str) -> dict[str, Any]:
     """A part of the daemon's report on its network; empty without a daemon."""
     try:
-        return find_client(None).network()["report"].get(part) or {}
+        return cast(dict[str, Any], find_client(None).network()["report"].get(part) or {})
     except DaemonNotRunning:
         return {}
 

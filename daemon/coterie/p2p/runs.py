@@ -6,9 +6,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.connection import Refused
 from coterie.client.client import Client as Handles
+from coterie.formats.documents import RunDocument
 from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, as_file
 from coterie.system.given_file import workflow_text
 from coterie_protocols.clock.op_limits import shortened_reason
@@ -62,8 +63,10 @@ class Runs:
 
     def find(self, id: str) -> WorkflowTask | None:
         """One run by its whole id."""
+        if not id:
+            return None
         try:
-            run = self._client.run(id) if id else {"run": None}
+            run = self._client.run(id)
         except Refused:
             return None
         return self._seen(run, self.peers()) if run["run"] == id and run["event"] != TASK_EVENT else None
@@ -74,11 +77,11 @@ class Runs:
 
     def peers(self) -> dict[str, str]:
         """The names of the members by peer id, this machine first."""
-        members: list[Document] = self._client.members()["members"]
+        members = self._client.members()["members"]
         return {each["peer"]: self._me if each["state"] == "self" else each["name"] for each in members}
 
-    def _seen(self, run: Document, names: Mapping[str, str]) -> WorkflowTask:
-        jobs: list[Document] = run["jobs"]
+    def _seen(self, run: RunDocument, names: Mapping[str, str]) -> WorkflowTask:
+        jobs = run["jobs"]
         peers = [job["peer"] for job in jobs if job["peer"]]
         began = [job["started_at"] for job in jobs if job["started_at"]]
         outputs = {job["id"]: job["outputs"] for job in jobs if job["outputs"]}

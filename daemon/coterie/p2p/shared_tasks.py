@@ -6,8 +6,9 @@ from datetime import datetime
 from typing import Any, Final
 
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, DaemonNotRunning, Document
+from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.client.calls.connection import Refused
+from coterie.formats.documents import TaskDocument
 from coterie.p2p.clock import MerkleClock, json_text, plain_text
 from coterie.p2p.memory import Memory
 from coterie.p2p.own_tasks import OwnTasks
@@ -39,7 +40,7 @@ class SharedTasks:
         self._memory = memory
         self._name = name
         self._for_parent = for_parent
-        self._whole: dict[str, Document] = {}
+        self._whole: dict[str, TaskDocument] = {}
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
         """Adds a task, and returns its id."""
@@ -105,15 +106,17 @@ class SharedTasks:
 
     def find(self, name: str) -> WorkerTask | None:
         """One task by its id or its key."""
+        if not name:
+            return None
         try:
-            found = self._client.task(name) if name else {"task": None, "key": None}
+            found = self._client.task(name)
         except Refused:
             return None
         return self._seen(found) if name in (found["task"], found["key"]) else None
 
     def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
         """The newest tasks with this tag, the oldest first; without their data it is one request."""
-        found: list[Document] = self._client.tasks(LISTED_MAX)["tasks"]
+        found = self._client.tasks(LISTED_MAX)["tasks"]
         tagged = [each for each in reversed(found) if tag in each["tags"]]
         return [self._seen(self._with_data(each) if with_data else each) for each in tagged]
 
@@ -123,14 +126,14 @@ class SharedTasks:
         except Refused as refused:
             raise NotFound(refused.message, refused.hint) from None
 
-    def _with_data(self, listed: Document) -> Document:
+    def _with_data(self, listed: TaskDocument) -> TaskDocument:
         """The task with what goes in and comes out, which lists leave out; neither changes afterwards."""
         known = self._whole.get(listed["task"])
         if known is None or (listed["ended_at"] and not known["ended_at"]):
             known = self._whole[listed["task"]] = self._client.task(listed["task"])
         return {**listed, "input": known["input"], "output": known["output"]}
 
-    def _seen(self, task: Document) -> WorkerTask:
+    def _seen(self, task: TaskDocument) -> WorkerTask:
         is_ours = task["worker"] is not None and self._memory.of(task["task"]).get(TAKEN) == task["attempt"]
         ended = task["ended_at"]
         return WorkerTask(

@@ -19,7 +19,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from coterie.cli.cluster.top import overview
+from coterie.cli.cluster.top_document import overview
 from coterie.cli.cluster.top_live import screen, shares
 from coterie.client.calls.client import Client
 from support.cli_runner import Cli

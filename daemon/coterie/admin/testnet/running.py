@@ -149,7 +149,7 @@ def _peer(peer: PeerState) -> Document:
     if alive:
         try:
             status = Client(Path(peer.socket)).status()
-            known = {key: status[key] for key in known}
+            known = {key: status.get(key) for key in known}
         except UserError:
             pass  # alive and silent: the nulls say so
     return {

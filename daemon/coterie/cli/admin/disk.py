@@ -11,7 +11,7 @@ from coterie.cli.options import client_of, daemon_options
 from coterie.cli.render.formatting import count, short_run
 from coterie.cli.render.output import paint, print_json, print_table, say, show
 from coterie.cli.render.terminal_text import text_alone
-from coterie.client.calls.client import Document
+from coterie.formats.documents import DiskDocument, WorkflowSizeDocument
 from coterie.formats.quantities import size_bytes
 from coterie.sandbox.processes.limits import size_text
 
@@ -71,7 +71,7 @@ def free(socket: Path | None, as_json: bool, size: int | None, dry_run: bool) ->
         say("there is nothing to remove: `coterie disk free 5GiB` removes files before their time")
 
 
-def _show(disk: Document) -> None:
+def _show(disk: DiskDocument) -> None:
     show(f"{paint(disk['data_dir'], 'bold')}: {size_text(disk['free_bytes'])} of the disk are free")
     rows = [
         [part["name"], size_text(part["bytes"]), "" if part["files"] is None else str(part["files"]), part["bound"]]
@@ -88,7 +88,7 @@ def _show(disk: Document) -> None:
         )
 
 
-def _show_workflows(workflows: Sequence[Document]) -> None:
+def _show_workflows(workflows: Sequence[WorkflowSizeDocument]) -> None:
     if workflows:
         show("")
         print_table(["workflow", "size"], [[each["workflow"], size_text(each["bytes"])] for each in workflows])

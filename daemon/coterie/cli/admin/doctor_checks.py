@@ -23,7 +23,8 @@ from coterie.cli.admin.doctor_machine import (
     toolchains_check,
 )
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, DaemonNotRunning, Document, Refused, find_client
+from coterie.client.calls.client import Client, DaemonNotRunning, Refused, find_client
+from coterie.formats.documents import MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyKeys
 from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
@@ -99,7 +100,7 @@ def _socket(client: Client, running: bool) -> Iterator[Check]:
     yield private_check("socket", client.path, 0o660)  # `socket_group` opens it to a group
 
 
-def _daemon(client: Client) -> tuple[Document | None, Path | None, Check]:
+def _daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
     """Its status, and the data directory that it uses, as far as it tells."""
     try:
         status = client.status()
@@ -176,7 +177,7 @@ def name_server_check(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[
         yield Check("name server", "warn", f"{file} names none: members are found by addresses alone", fix)
 
 
-def policy_check(policy: PolicyKeys, members: Sequence[Document]) -> Iterator[Check]:
+def policy_check(policy: PolicyKeys, members: Sequence[MemberDocument]) -> Iterator[Check]:
     """Tells which keys are set, and of which submitters no job is served. Without `members` nobody knows the latter."""
     keys = policy.model_dump()
     called = [name for member in members for name in (member["name"], member["peer"])]

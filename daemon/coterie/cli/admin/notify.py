@@ -13,7 +13,7 @@ from coterie.cli.render.output import folded, paint, print_json, print_table, sa
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from coterie.client.calls.client import Document
+    from coterie.formats.documents import AnswerDocument, PingDocument, TargetDocument
 
 EXIT_NOT_SENT = 1
 NOBODY = "nobody is told when workflows fail: see `coterie config notify`"
@@ -56,7 +56,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
         say(f"{paint('hint:', 'cyan')} {hint}")
 
 
-def _print_targets(targets: "Sequence[Document]", names: "Mapping[str, str]") -> None:
+def _print_targets(targets: "Sequence[TargetDocument]", names: "Mapping[str, str]") -> None:
     rows = [
         [
             each["target"],
@@ -69,7 +69,7 @@ def _print_targets(targets: "Sequence[Document]", names: "Mapping[str, str]") ->
     print_table(["target", "told by", "last message", "problem"], rows)
 
 
-def _print_pings(pings: "Sequence[Document]") -> None:
+def _print_pings(pings: "Sequence[PingDocument]") -> None:
     rows = [[each["about"], each["target"], _when(each["pinged_at"]), each["problem"]] for each in pings]
     print_table(["pings about", "to", "last from here", "problem"], rows)
 
@@ -97,7 +97,7 @@ def test(socket: Path | None, as_json: bool) -> int:
     return EXIT_NOT_SENT if failed else 0
 
 
-def _print_answer(told: "Document", width: int) -> None:
+def _print_answer(told: "AnswerDocument", width: int) -> None:
     sign = paint("✗", "red") if told["problem"] else paint("✓", "green")
     show(f"{sign} {told['target'].ljust(width)}  {folded(told['problem'] or told['answer'], width + 4)}")
     if told["hint"]:

@@ -1,7 +1,6 @@
 """`coterie clock` and `coterie store`: the Merkle clock of this peer, and its events on this disk."""
 
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -10,6 +9,7 @@ from coterie.cli.options import client_of, daemon_options
 from coterie.cli.render.formatting import NEWEST_RUNS, count, peer_names, short_digest
 from coterie.cli.render.output import paint, print_fields, print_json, print_table, say, show
 from coterie.cli.render.terminal_text import one_line
+from coterie.formats.documents import ClockDocument
 from coterie.sandbox.processes.limits import size_text
 
 EXIT_DAMAGED = 1
@@ -39,13 +39,12 @@ def clock(socket: Path | None, as_json: bool) -> None:
         }
     )
     names = peer_names(client.members())
-    frontier: dict[str, tuple[int, str]] = document["frontier"]
-    rows = [[names.get(author, author), str(seq), cid] for author, (seq, cid) in sorted(frontier.items())]
+    rows = [[names.get(author, author), str(seq), cid] for author, (seq, cid) in sorted(document["frontier"].items())]
     print()
     print_table(["author", "seq", "last event"], rows)
 
 
-def history_told(clock: dict[str, Any]) -> str:
+def history_told(clock: ClockDocument) -> str:
     """Says how far back the runs in the clock go, and what keeps older ones there."""
     until, held_up_by = clock.get("forgotten_until"), clock.get("held_up_by")
     if clock.get("is_excerpt"):

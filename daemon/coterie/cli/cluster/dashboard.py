@@ -18,7 +18,8 @@ from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Client, Document
+    from coterie.client.calls.client import Client
+    from coterie.formats.documents import DashboardDocument
 
 
 @click.command("dashboard", epilog="Example:  coterie dashboard")
@@ -49,7 +50,7 @@ def dashboard(socket: Path | None, as_json: bool, no_browser: bool) -> None:
             say(f"open it yourself: the way there cannot be written to your home ({error.strerror})")
 
 
-def opened_by(client: "Client") -> "Document":
+def opened_by(client: "Client") -> "DashboardDocument":
     """An address that opens the page. Raises UserError."""
     from coterie.client.calls.client import Refused
 

@@ -13,7 +13,8 @@ from coterie.cli.render.terminal_text import one_line
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Client, Document
+    from coterie.client.calls.client import Client
+    from coterie.formats.documents import DrainDocument
 
 LOOK_S = 1.0
 
@@ -43,7 +44,7 @@ def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bo
         _tell(document)
 
 
-def _await_the_end(client: "Client", document: "Document", as_json: bool) -> "Document":
+def _await_the_end(client: "Client", document: "DrainDocument", as_json: bool) -> "DrainDocument":
     """Looks until nothing runs there; tells what does whenever that changes."""
     told = None
     while document["running"]:
@@ -57,7 +58,7 @@ def _await_the_end(client: "Client", document: "Document", as_json: bool) -> "Do
     return document
 
 
-def _tell(document: "Document") -> None:
+def _tell(document: "DrainDocument") -> None:
     if not document["running"]:
         say(f"nothing runs on {document['name']} any more")
         return

@@ -16,7 +16,7 @@ from coterie.cli.options import (
 )
 from coterie.cli.render.formatting import peer_names, short_peer
 from coterie.cli.render.output import paint, print_json, print_table, say
-from coterie.client.calls.client import Document
+from coterie.formats.documents import EnvironmentDocument
 
 
 @click.group("environment", cls=CommandGroup)
@@ -81,13 +81,13 @@ def set_(
         say("  coterie repository watch DIRECTORY, or coterie workflow register FILE")
 
 
-def _refs(environment: Document) -> str:
+def _refs(environment: EnvironmentDocument) -> str:
     kinds = (("branch", "branches", environment["branches"]), ("tag", "tags", environment["tags"]))
     told = [f"the {many if each[1:] else one} {', '.join(each)}" for one, many, each in kinds if each]
     return " and ".join(told) or "all branches and tags"
 
 
-def _approvers(environment: Document, names: dict[str, str]) -> str:
+def _approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
     return " or ".join(names.get(peer, short_peer(peer)) for peer in environment["approvers"])
 
 

@@ -13,7 +13,7 @@ from coterie.cli.render.output import print_json, say, show
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Document
+    from coterie.formats.documents import RemovalDocument, RolesDocument
 
 ROLES = ("admin", "submit", "work", "observe")
 _yes = click.option("--yes", "-y", is_flag=True, help="Do not ask.")
@@ -70,7 +70,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     _tell_secrets(removal, say)
 
 
-def _tell_secrets(document: "Document", show: Callable[[str], None] = show) -> None:
+def _tell_secrets(document: "RemovalDocument", show: Callable[[str], None] = show) -> None:
     """The most useful lines: what to do next."""
     if document["secrets"]:
         say("it could read these secrets, and keeps them: change these")
@@ -84,7 +84,7 @@ def _tell_secrets(document: "Document", show: Callable[[str], None] = show) -> N
         say("no secret is known that it could read")
 
 
-def _tell_unaware(document: "Document") -> None:
+def _tell_unaware(document: "RemovalDocument | RolesDocument") -> None:
     if document["unaware"]:
         say(f"older releases run on {', '.join(document['unaware'])}: until these are updated, they do not heed this")
 

@@ -10,7 +10,17 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import client_of, daemon_options
 from coterie.cli.render.formatting import age, count, duration, peer_names, short_peer
 from coterie.cli.render.output import folded, paint, print_json, print_table, say, show
-from coterie.client.calls.client import Document
+from coterie.formats.documents import (
+    BootstrapReportDocument,
+    DhtReportDocument,
+    MappingReportDocument,
+    NatReportDocument,
+    NetworkDocument,
+    NetworkReportDocument,
+    OwnAddressDocument,
+    PublicIpReportDocument,
+    TryDocument,
+)
 
 COLOURS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
 SOURCES: Final = {
@@ -53,7 +63,7 @@ def status(socket: Path | None, as_json: bool) -> None:
         _show(document, peer_names(client.members()))
 
 
-def _show(document: Document, names: Mapping[str, str]) -> None:
+def _show(document: NetworkDocument, names: Mapping[str, str]) -> None:
     verdict, report = document["verdict"], document["report"]
     how = verdict["how"][0].upper() + verdict["how"][1:]
     show(f"{paint('●', COLOURS[verdict['reach']])} {folded(how, 2)}")
@@ -71,7 +81,7 @@ def _show(document: Document, names: Mapping[str, str]) -> None:
         show(f"  {paint('fix:', 'cyan')} {folded(trouble['fix'], 7)}")
 
 
-def _addresses(addresses: Sequence[Document], names: Mapping[str, str]) -> Iterator[Line]:
+def _addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
     places = [place_of(each["address"], names) for each in addresses[:ADDRESSES_SHOWN_MAX]]
     width = max(map(len, places), default=0)
     for number, (each, place) in enumerate(zip(addresses, places, strict=False)):
@@ -93,10 +103,12 @@ def place_of(address: str, names: Mapping[str, str]) -> str:
     return " ".join([f"{host}:{parts[3]}", *parts[4:]])
 
 
-def _router(mapping: Document | None, nat: Document | None, public_ip: Document | None) -> Iterator[Line]:
+def _router(
+    mapping: MappingReportDocument | None, nat: NatReportDocument | None, public_ip: PublicIpReportDocument | None
+) -> Iterator[Line]:
     told: list[str] = []
     if mapping and mapping["external"]:
-        left = f"{duration(mapping['ends_in_s'])} more unless renewed"
+        left = f"{duration(mapping['ends_in_s'] or 0.0)} more unless renewed"
         told.append(f"{mapping['gateway']} forwards {mapping['external']}, {left}")
     elif mapping and mapping["gateway"]:
         state = "forwards no port" if mapping["reason"] else "is being asked to forward a port"
@@ -109,7 +121,7 @@ def _router(mapping: Document | None, nat: Document | None, public_ip: Document 
         yield "public IP", ", ".join(known) or f"not known: {public_ip['reason']}"
 
 
-def _members(report: Document, others: int, names: Mapping[str, str]) -> Iterator[Line]:
+def _members(report: NetworkReportDocument, others: int, names: Mapping[str, str]) -> Iterator[Line]:
     connected: Sequence[str] = report["connections"]["members"]
     relayed = set(report["relay"]["peers"]) if report["relay"] else set[str]()
     shown = [
@@ -126,7 +138,7 @@ def _members(report: Document, others: int, names: Mapping[str, str]) -> Iterato
         yield "relaying", f"for {count(report['relay']['serving'], 'peer')}"
 
 
-def _search(bootstrap: Document | None, dht: Document | None) -> Iterator[Line]:
+def _search(bootstrap: BootstrapReportDocument | None, dht: DhtReportDocument | None) -> Iterator[Line]:
     told: list[str] = []
     if bootstrap and bootstrap["state"] == "running":
         told.append("looking for peers now")
@@ -155,7 +167,7 @@ def run(socket: Path | None, as_json: bool) -> int:
     if not as_json:
         say("looking for peers, half a minute at most ...")
     document = client.bootstrap()
-    tries: Sequence[Document] = document["tries"]
+    tries = document["tries"]
     reached = {each["peer"] for each in tries if each["outcome"] == "connected"}
     if as_json:
         print_json(document)
@@ -180,11 +192,11 @@ def history(socket: Path | None, as_json: bool) -> None:
         say("nothing was tried yet: no peer was missing, or there is no way to look for them")
 
 
-def _print(tries: Sequence[Document]) -> None:
+def _print(tries: Sequence[TryDocument]) -> None:
     print_table(["when", "method", "peer", "took", "outcome", "address"], [_row(each) for each in tries])
 
 
-def _row(tried: Document) -> list[str]:
+def _row(tried: TryDocument) -> list[str]:
     outcome = paint(tried["outcome"], OUTCOMES.get(tried["outcome"], "dim"))
     address, reason = (tried["address"] or "").partition("/p2p/")[0], tried["reason"]
     named = bool(address) and address.split("/")[2] in reason  # then the reason is enough, and fits into a terminal

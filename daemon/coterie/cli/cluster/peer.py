@@ -15,7 +15,8 @@ from coterie.cli.render.formatting import age, ago, count, peer_names, short_pee
 from coterie.cli.render.output import paint, print_json, print_table, say, show
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Document
+    from coterie.cli.cluster.top_document import TopMachineDocument
+    from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument
 
 COLOURS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
 USES_MAX = 1_000_000
@@ -56,13 +57,13 @@ def _shared(uses: int, names: list[str]) -> str:
     return f"an invitation for {meant} let in {len(names)}, while the network was split: {', '.join(names)}"
 
 
-def state_of(member: "Document") -> str:
+def state_of(member: "MemberDocument | TopMachineDocument") -> str:
     """The state of a member in words."""
     drains = member.get("draining", False) and member["state"] in ("self", "alive")
-    return f"{member['state']}, draining" if drains else str(member["state"])
+    return f"{member['state']}, draining" if drains else member["state"]
 
 
-def _row(member: "Document") -> list[str]:
+def _row(member: "MemberDocument") -> list[str]:
     away = member["state"] == "alive" and not member["connected"]
     return [
         member["name"],
@@ -75,7 +76,7 @@ def _row(member: "Document") -> list[str]:
     ]
 
 
-def _former_row(former: "Document", document: "Document") -> list[str]:
+def _former_row(former: "FormerMemberDocument", document: "MembersDocument") -> list[str]:
     """`coterie peer list` has no more to say of it than when it went, and by whom."""
     by = "left" if former["by"] == former["peer"] else f"removed by {peer_names(document)[former['by']]}"
     return [former["name"], short_peer(former["peer"]), paint(by, "dim"), age(former["at"]), "", "", former["reason"]]

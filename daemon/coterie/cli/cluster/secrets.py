@@ -2,9 +2,9 @@
 
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Literal
+from typing import Literal, TypeVar
 
 import click
 
@@ -21,11 +21,13 @@ from coterie.cli.render.formatting import age
 from coterie.cli.render.output import paint, print_json, print_table, say
 from coterie.cli.workflow.secret_options import GivenValues, ask_secret, warn_of_unset
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, Document, Refused, ValueKind
+from coterie.client.calls.client import Client, Refused, ValueKind
+from coterie.formats.documents import EnvironmentDocument, ValueDocument
 from coterie.system.given_file import STDIN
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.value_names import TOKEN_NAME, VALUE_BYTES_MAX, checked_name
 
+Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
 NO_ARGUMENT = (
     "the value of a secret is no argument: the shell's history and the list of processes would show it",
@@ -123,7 +125,7 @@ def _set(kind: Kind, socket: Path | None, as_json: bool, place: tuple[str, str],
         _say_who_reads(client, document)
 
 
-def _say_who_reads(client: Client, secret: Document) -> None:
+def _say_who_reads(client: Client, secret: ValueDocument) -> None:
     """A line where runs of all repositories can read a secret of this name."""
     _say_which_branches(client, secret)
     if not secret.get("repository"):
@@ -135,7 +137,7 @@ def _say_who_reads(client: Client, secret: Document) -> None:
             say(f"  runs of all others read an older one; to end that: coterie secret remove {each['name']}{option}")
 
 
-def _say_which_branches(client: Client, secret: Document) -> None:
+def _say_which_branches(client: Client, secret: ValueDocument) -> None:
     """A line where the secret is of an environment without rules."""
     environment = secret["environment"]
     ruled = [each["repository"] for each in ruled_environments(client) if each["name"] == environment]
@@ -174,7 +176,7 @@ def _remove(
         say(f"{paint('✓', 'green', sys.stderr)} {kind} {checked_name(name)} is removed")
 
 
-def _place(value: Document) -> str:
+def _place(value: ValueDocument) -> str:
     environment = f" for the environment {value['environment']}" if value["environment"] else ""
     return environment + (f" of {value['repository']}" if value.get("repository") else "")
 
@@ -227,7 +229,7 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     if as_json:
         print_json(document)
         return
-    values: list[Document] = document["values"]
+    values = document["values"]
     if not values:
         of_it, option = (" of this repository", f" --repository {shlex.quote(repository)}") if repository else ("", "")
         say(f"there are no {kind}s{of_it}; set one with: coterie {kind} set NAME{option}")
@@ -245,7 +247,7 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     print_table(["name", "environment", *(["value"] if kind == "variable" else []), "updated", "repository"], rows)
 
 
-def _shown(value: Document) -> list[str]:
+def _shown(value: ValueDocument) -> list[str]:
     """A variable's value on one line of a table; a secret has none."""
     if value["value"] is None:
         return []
@@ -263,14 +265,14 @@ def kept_for(
     from coterie.source.git.repository_names import names_around  # the commands here do without
     from coterie_protocols.workflow.values_used import ALL, values_used
 
-    secrets: list[Document] = client.kept_values("secret")["values"]
-    variables: list[Document] = client.kept_values("variable")["values"]
+    secrets = client.kept_values("secret")["values"]
+    variables = client.kept_values("variable")["values"]
     is_bound = any(each.get("repository") for each in (*secrets, *variables, *ruled_environments(client)))
     names = names_around(folder) if is_bound else ()  # which daemons of release 0.1.0 would refuse
     missing = values_used([workflow]).secrets - given.secrets.keys() - {ALL, TOKEN_NAME}
     missing -= {each["name"] for each in readable(secrets, names)}
     warn_of_unset(missing, "coterie secret set ", _options_by_secret(workflow) if missing else {})
-    return {each["name"]: each["value"] for each in readable(variables, names) if not each["environment"]}, names
+    return {each["name"]: each["value"] or "" for each in readable(variables, names) if not each["environment"]}, names
 
 
 def _options_by_secret(workflow: str) -> Mapping[str, str]:
@@ -285,7 +287,7 @@ def _options_by_secret(workflow: str) -> Mapping[str, str]:
     }
 
 
-def ruled_environments(client: Client) -> list[Document]:
+def ruled_environments(client: Client) -> list[EnvironmentDocument]:
     """The environments that have rules here."""
     try:
         return list(client.environments()["environments"])
@@ -295,6 +297,6 @@ def ruled_environments(client: Client) -> list[Document]:
         raise
 
 
-def readable(values: list[Document], names: tuple[str, ...]) -> list[Document]:
+def readable(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
     """The values that runs of the repository with these names can read; of one name the last counts."""
     return [each for name in ("", *names) for each in values if each.get("repository", "") == name]

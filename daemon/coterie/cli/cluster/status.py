@@ -10,7 +10,7 @@ from coterie.cli.options import client_of, daemon_options, optional_run
 from coterie.cli.render.formatting import NEWEST_RUNS, count, duration, short_digest, short_run
 from coterie.cli.render.output import folded, paint, print_fields, print_json, show
 from coterie.cli.render.terminal_text import one_line
-from coterie.client.calls.client import Document
+from coterie.formats.documents import IsolationDocument, KeptDocument, StatusDocument
 
 MEMBERS_SHOWN_MAX = 5
 ORDER = ("running", "queued", "success", "failure", "cancelled")
@@ -36,7 +36,7 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
         _show(document, client.network()["verdict"]["how"])
 
 
-def _show(status: Document, network: str) -> None:
+def _show(status: StatusDocument, network: str) -> None:
     alone = status["members"] == 1
     company = "alone in its coterie" if alone else f"{status['connected']} of {status['members'] - 1} others connected"
     free = f"{status['free']} of {count(status['slots'], 'slot')} free"
@@ -71,7 +71,7 @@ def _show(status: Document, network: str) -> None:
     )
 
 
-def _isolation(isolation: Document | None) -> dict[str, str]:
+def _isolation(isolation: IsolationDocument | None) -> dict[str, str]:
     if isolation is None:  # of an older daemon
         return {}
     if not isolation["problem"]:
@@ -79,7 +79,7 @@ def _isolation(isolation: Document | None) -> dict[str, str]:
     return {"isolation": f"{isolation['level']}: {isolation['problem']}", "fix": isolation["remedy"]}
 
 
-def _kept(members: Sequence[Document], bytes_max: int) -> str:
+def _kept(members: Sequence[KeptDocument], bytes_max: int) -> str:
     """Lists the disk space of other members here, and how much each may have."""
     if not members:
         return ""

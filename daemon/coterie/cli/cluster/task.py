@@ -15,7 +15,7 @@ from coterie.cli.render.output import give, print_fields, print_json, print_tabl
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Document
+    from coterie.formats.documents import TaskDocument
 
 EXIT_NONE: Final = 75
 TAG: Final = r"[A-Za-z0-9._+:-]{1,64}"
@@ -180,7 +180,7 @@ def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     print_table(headings, [_row(each) for each in document["tasks"]], spare=["tags"])
 
 
-def _row(each: "Document") -> list[str]:
+def _row(each: "TaskDocument") -> list[str]:
     worker = each["worker_name"] or ""
     return [
         status_sign(each["status"]),
@@ -218,7 +218,7 @@ def show(socket: Path | None, as_json: bool, name: str) -> None:
     )
 
 
-def _priority(task: "Document") -> str:
+def _priority(task: "TaskDocument") -> str:
     now, given = task["priority_now"], task["priority"]
     return f"{given:g}" if now is None or now >= given else f"{given:g}, by waiting {now:g}"
 

@@ -13,10 +13,12 @@ from time import monotonic
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
-from coterie.cli.cluster.top import (
+from coterie.cli.cluster.top_document import (
     GOING_ON,
     PRESENT,
     RUNS_MAX,
+    TopDocument,
+    TopMachineDocument,
     headline,
     overview,
     queue_rows,
@@ -25,7 +27,8 @@ from coterie.cli.cluster.top import (
 from coterie.cli.render.live import TICK_S, draw
 from coterie.cli.render.terminal_text import cut, one_line, padded, text_alone, visible_width
 from coterie.cli.workflow.follow import ChangeCounter
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RunDocument
 
 LOOK_S = 0.5
 """The machines are asked for so often at most, however much happens."""
@@ -45,11 +48,11 @@ class CoterieFollower:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._changes = ChangeCounter()
-        self._runs: dict[str, Document] = {}
+        self._runs: dict[str, RunDocument] = {}
         self.is_left = False
         self._changes.read(self._follow)
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, list[Document]]:
+    def after(self, seen: int, timeout_s: float) -> tuple[int, list[RunDocument]]:
         """(version, runs) once there is a later version, or after `timeout_s`. Raises what ended the news."""
         version, error = self._changes.after(seen, timeout_s)
         if error is not None:
@@ -71,7 +74,7 @@ class CoterieFollower:
             else:
                 self._changes.change()
 
-    def _now(self, runs: Sequence[Document]) -> None:
+    def _now(self, runs: Sequence[RunDocument]) -> None:
         for run in runs:
             if run["status"] in GOING_ON:
                 self._runs[run["run"]] = run
@@ -119,7 +122,7 @@ def _keys(follower: CoterieFollower) -> Generator[None]:
         termios.tcsetattr(terminal, termios.TCSADRAIN, before)
 
 
-def screen(picture: Document, width: int, height: int) -> RenderableType:
+def screen(picture: TopDocument, width: int, height: int) -> RenderableType:
     """The picture in `height` lines at most; where there is more, each part has its share of them."""
     cells = _machine_cells(picture["machines"])
     beside = max(width // (max((cell.cell_len for cell in cells.values()), default=0) + GAP), 1)
@@ -155,13 +158,13 @@ def _heading(name: str, there: int, shown: int, what: str) -> Text:
     return Text(name.upper() + told, "bright_black", no_wrap=True, overflow="ellipsis")
 
 
-def _busiest(machines: Sequence[Document], places: int) -> list[Document]:
+def _busiest(machines: Sequence[TopMachineDocument], places: int) -> list[TopMachineDocument]:
     """The busiest machines that there are places for, by name: so each keeps its place while its jobs come and go."""
     by_use = sorted(machines, key=lambda each: (each["state"] not in PRESENT, -each["running"], each["name"]))
     return sorted(by_use[:places], key=lambda each: (each["state"] not in PRESENT, each["name"]))
 
 
-def _machine_cells(machines: Sequence[Document]) -> dict[str, Text]:
+def _machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, Text]:
     """Draws each machine, by its id; all take the same room."""
     names = [cut(one_line(each["name"]), MACHINE_CHARS_MAX) for each in machines]
     widest = max(map(visible_width, names), default=0)
@@ -174,7 +177,7 @@ def _joined(cells: Sequence[Text]) -> Text:
     return line
 
 
-def _machine(machine: Document, name: str) -> Text:
+def _machine(machine: TopMachineDocument, name: str) -> Text:
     state = machine["state"]
     sign, colour = STATES.get(state, ("●", "cyan") if machine["running"] else ("○", "green"))
     told = f"{machine['free']}/{machine['slots']} free" if state in PRESENT else state

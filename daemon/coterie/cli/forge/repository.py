@@ -8,7 +8,8 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, client_of, daemon_options
 from coterie.cli.render.formatting import age
 from coterie.cli.render.output import give, paint, print_json, print_table, say
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RepositoryDocument
 
 
 @click.group("repository", cls=CommandGroup)
@@ -46,7 +47,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
     _say_what_pushes_read(client, document)
 
 
-def _say_what_pushes_read(client: Client, repository: Document) -> None:
+def _say_what_pushes_read(client: Client, repository: RepositoryDocument) -> None:
     from coterie.cli.cluster.secrets import readable, ruled_environments
 
     names = repository.get("bound_names", ())
@@ -95,7 +96,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
     print_table(headings, [_row(each) for each in document["repositories"]])
 
 
-def _row(each: Document) -> list[str]:
+def _row(each: RepositoryDocument) -> list[str]:
     problem = each["problem"]
     return [
         each["repository"],

@@ -10,7 +10,7 @@ from coterie.cli.render.formatting import age, peer_names, short_peer, short_run
 from coterie.cli.render.output import print_json, print_table, say, show
 from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.registrations import until
-from coterie.client.calls.client import Document
+from coterie.formats.documents import LookedAfterDocument, OwnerDocument, RunnerQueueDocument
 
 
 @click.command("status", epilog="Example:  coterie github status --json | jq '.owners[].problem'")
@@ -50,7 +50,7 @@ def status(socket: Path | None, as_json: bool) -> None:
         _print_queues(told["runner_queues"], names)
 
 
-def _print_owners(owners: Sequence[Document], names: Mapping[str, str]) -> None:
+def _print_owners(owners: Sequence[OwnerDocument], names: Mapping[str, str]) -> None:
     rows = [
         [
             each["owner"],
@@ -70,7 +70,7 @@ def _who(is_here: bool, peer: str, names: Mapping[str, str]) -> str:
     return "this machine" if is_here else names.get(peer, short_peer(peer)) or "nobody"
 
 
-def _print_repositories(repositories: Sequence[Document]) -> None:
+def _print_repositories(repositories: Sequence[LookedAfterDocument]) -> None:
     rows = [
         [
             each["repository"],
@@ -84,14 +84,14 @@ def _print_repositories(repositories: Sequence[Document]) -> None:
     print_table(["repository", "branch", "seen", "next by schedule", "problem"], rows, spare=["branch"])
 
 
-def _print_queues(queues: Sequence[Document], names: Mapping[str, str]) -> None:
+def _print_queues(queues: Sequence[RunnerQueueDocument], names: Mapping[str, str]) -> None:
     """The numbers are known to the member that listens."""
     rows = [
         [
             f"{each['place']} ({each['label']})",
             _who(each["is_here"], each["listener"], names),
-            *("" if each[key] is None else str(each[key]) for key in ("jobs", "running", "capacity")),
-            (f"not read for {each['silent_s'] // 60:.0f} min; " if each["is_unread"] else "") + each["problem"],
+            *("" if number is None else str(number) for number in (each["jobs"], each["running"], each["capacity"])),
+            (f"not read for {(each['silent_s'] or 0) // 60:.0f} min; " if each["is_unread"] else "") + each["problem"],
         ]
         for each in queues
     ]

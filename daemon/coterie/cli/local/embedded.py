@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import anyio
 import trio
@@ -22,6 +22,7 @@ from coterie.engine.performing.state import ExecutionState
 from coterie.engine.service.reading import Reading, step_view
 from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
+from coterie.formats.documents import ExecutionStepDocument, ExplainedStepDocument, ExplanationDocument
 from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
 from coterie.local.store.directories import JOURNAL_FILE, LOGS, WORK, mark
 from coterie.sandbox.processes.tracking import kill_orphans, tracking_prefix
@@ -47,11 +48,11 @@ class EmbeddedRun:
         self._folder = folder
         self._begin = begin
         self._news = queue.SimpleQueue[News]()
-        self._first: list[Document] = []
+        self._first: list[ExecutionStepDocument] = []
         self._token: trio.lowlevel.TrioToken | None = None
         self._scope = trio.CancelScope()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.explanation: list[Document] = []
+        self.explanation: list[ExplainedStepDocument] = []
         self.engine: WorkflowEngine | None = None
         self.execution = ""
 
@@ -68,7 +69,7 @@ class EmbeddedRun:
                 raise news
             yield news
 
-    def steps(self) -> Iterator[Document]:
+    def steps(self) -> Iterator[ExecutionStepDocument]:
         """Its first steps, as they were when it began."""
         return iter(self._first)
 
@@ -125,7 +126,8 @@ class EmbeddedRun:
         prepare = None
         if record.state in ("failed", "cancelled"):
             record, prepare = await commands.revival(engine.submissions, record.id, None)
-        self._first = [asdict(step) for step in (await reading.steps(record.id, 0, STEPS_FIRST_MAX)).steps]
+        page = await reading.steps(record.id, 0, STEPS_FIRST_MAX)
+        self._first = [cast(ExecutionStepDocument, asdict(step)) for step in page.steps]
         self._tell(reading.view(record.id))
         if record.state not in RUN_ENDED or prepare is not None:
             async with engine.hosting() as host:
@@ -133,7 +135,7 @@ class EmbeddedRun:
         view = reading.view(record.id)
         mark(self._folder, record.id, ended=view.status in RUN_ENDED, told=_told(view))
         if view.status != "completed":
-            self.explanation = [asdict(step) for step in reading.explain(record.id, None).steps]
+            self.explanation = cast(ExplanationDocument, asdict(reading.explain(record.id, None)))["steps"]
         self._tell(view)
 
     def committed(

@@ -12,13 +12,13 @@ from coterie.cli.render.formatting import short_run
 from coterie.cli.render.output import say
 from coterie.cli.workflow.typed_values import ask_person, described, filled, pairs, typed_inputs
 from coterie.cli.workflow.watch import EXIT_FAILED, EXIT_INTERRUPTED, show_execution
-from coterie.client.calls.client import Document
 from coterie.client.request import prepare_file
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.model import plan_hash
 from coterie.engine.performing.submissions import ExecutionRequest
 from coterie.engine.planning.spec_document import spec_from_json
+from coterie.formats.documents import AskDocument, ExecutionDocument
 from coterie.local.store.directories import find_local, making_room, new_folder
 from coterie_protocols.errors import UserError
 
@@ -74,7 +74,7 @@ def _run(folder: Path, store: Path | None, begin: Begin, answers: Answers, as_js
     source = EmbeddedRun(folder, begin)
     told = f" --store {store}" if store else ""
 
-    def on_ask(ask: Document) -> None:
+    def on_ask(ask: AskDocument) -> None:
         source.answer(ask["step"], _answer(ask, answers, f"coterie workflow run --resume {_name(source)}{told}"))
 
     try:
@@ -93,7 +93,7 @@ def _run(folder: Path, store: Path | None, begin: Begin, answers: Answers, as_js
     return 0 if ended["status"] == "completed" else EXIT_FAILED
 
 
-def _tell_end(source: EmbeddedRun, ended: Document, told: str) -> None:
+def _tell_end(source: EmbeddedRun, ended: ExecutionDocument, told: str) -> None:
     if ended["status"] == "completed":
         print_outputs(ended)
         return
@@ -108,7 +108,7 @@ def _name(source: EmbeddedRun) -> str:
     return short_run(source.execution) if source.execution else "last"
 
 
-def _answer(ask: Document, answers: Answers, resume: str) -> Mapping[str, object]:
+def _answer(ask: AskDocument, answers: Answers, resume: str) -> Mapping[str, object]:
     step, form = ask["step"], ask["form"]
     if step in answers:
         return filled(form, answers[step])

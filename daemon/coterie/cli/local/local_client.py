@@ -6,10 +6,21 @@ from dataclasses import asdict
 from itertools import islice
 from pathlib import Path
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import ENDED
+from coterie.formats.documents import (
+    ArtifactDocument,
+    ArtifactsDocument,
+    ExecutionDocument,
+    ExecutionStepDocument,
+    ExplanationDocument,
+    MembersDocument,
+    RunDocument,
+    RunOrExecutionDocument,
+    RunStepsDocument,
+)
 from coterie.formats.lines import place_in
 from coterie.local.store.directories import JOURNAL_FILE, LocalRun, find_local, local_runs, runs_dir
 from coterie_protocols.errors import NotFound, TryLater, UserError
@@ -30,11 +41,11 @@ class LocalClient(Client):
     def __init__(self) -> None:
         super().__init__(runs_dir())
 
-    def newest(self, limit: int) -> list[Document]:
+    def newest(self, limit: int) -> list[RunOrExecutionDocument]:
         """Runs (coterie.run/1) and executions (coterie.execution/1), the newest first."""
         return [self._listed(run) for run in islice(local_runs(), limit)]
 
-    def _listed(self, run: LocalRun) -> Document:
+    def _listed(self, run: LocalRun) -> RunOrExecutionDocument:
         from coterie.local.store.views import describe_run, describe_unreadable_run  # only if there are local runs
 
         try:
@@ -42,37 +53,37 @@ class LocalClient(Client):
         except UserError:  # one that is damaged does not hide the others; `coterie status` says what is wrong
             return describe_unreadable_run(run)
 
-    def find(self, name: str) -> Document:
+    def find(self, name: str) -> RunOrExecutionDocument:
         """A run or an execution: `last`, or an id or its beginning. Raises NotFound."""
         run = find_local(name)
         return self._describe(run) if run.is_actions_run() else self.execution(run.id)
 
     # --- runs of GitHub Actions files ---
 
-    def run(self, prefix: str) -> Document:
+    def run(self, prefix: str) -> RunDocument:
         """Describes a run, with its `folder`."""
         return self._describe(find_local(prefix))
 
-    def _describe(self, run: LocalRun) -> Document:
+    def _describe(self, run: LocalRun) -> RunDocument:
         from coterie.local.store.views import describe_run
 
         return describe_run(run)
 
-    def run_steps(self, prefix: str, summaries: bool = False) -> Document:
+    def run_steps(self, prefix: str, summaries: bool = False) -> RunStepsDocument:
         """The outcomes of its steps."""
         from coterie.local.store.views import describe_steps
 
         return describe_steps(find_local(prefix), summaries)
 
-    def members(self) -> Document:
+    def members(self) -> MembersDocument:
         """No members: the run was on this machine alone."""
-        return {"members": []}
+        return {"members": [], "schema": "coterie.members/1"}
 
-    def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Document]]:
+    def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """The run each time that a job has ended, until all have. Raises TimeoutError after `within_s`."""
-        told: Document = {}
+        told: RunDocument | None = None
         until = None if within_s is None else monotonic() + within_s
-        while told.get("ended_at") is None:
+        while told is None or told["ended_at"] is None:
             if (now := self.run(run or "last")) != told:
                 told = now
                 yield "run", told
@@ -96,11 +107,11 @@ class LocalClient(Client):
                 return
             sleep(LOOK_S)
 
-    def artifacts(self, prefix: str) -> Document:
+    def artifacts(self, prefix: str) -> ArtifactsDocument:
         """The artifacts of its jobs."""
         from coterie.formats.artifact_file import artifact_number
 
-        kept = [
+        kept: list[ArtifactDocument] = [
             {"name": each.name, "blob": each.blob, "size_bytes": each.size_bytes, "id": artifact_number(each)}
             for each in _store(prefix).artifacts()
         ]
@@ -116,7 +127,7 @@ class LocalClient(Client):
 
     # --- executions of `coterie: 1` files ---
 
-    def execution(self, name: str) -> Document:
+    def execution(self, name: str) -> ExecutionDocument:
         """Describes an execution, as far as it is known while it goes on."""
         run = find_local(name)
         if run.is_under_way():
@@ -130,12 +141,12 @@ class LocalClient(Client):
                 view["counts"]["pending"] = view["counts"].get("pending", 0) + missing
             return _stopped(run, view)
 
-    def _told(self, run: LocalRun) -> Document:
+    def _told(self, run: LocalRun) -> ExecutionDocument:
         if run.is_under_way():
-            return {**run.told, "status": "running", "folder": str(run.folder)}
+            return cast(ExecutionDocument, {**run.told, "status": "running", "folder": str(run.folder)})
         return _stopped(run, run.told) if run.told else self.execution(run.id)  # earlier versions told nothing
 
-    def all_steps(self, name: str) -> Generator[Document]:
+    def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
         """Every step; none while the execution goes on, since whoever performs it has its journal."""
         run = find_local(name)
         if run.is_under_way():
@@ -145,19 +156,20 @@ class LocalClient(Client):
         with _reading(run) as reading:
             for step in trio.run(reading.steps, run.id, 0, STEPS_MAX).steps:
                 # What was interrupted begins anew when the execution goes on.
-                yield asdict(step) | ({"state": "pending"} if step.state == "running" else {})
+                state = "pending" if step.state == "running" else step.state
+                yield cast(ExecutionStepDocument, asdict(step) | {"state": state})
 
-    def explain(self, name: str, step: str | None = None) -> Document:
+    def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
         """Explains the state of steps."""
         run = find_local(name)
         with _reading(run) as reading:
-            return asdict(reading.explain(run.id, step))
+            return cast(ExplanationDocument, asdict(reading.explain(run.id, step)))
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """The output of one try of a step so far."""
         yield from _chunks(find_local(name).find_step_log(step, attempt), offset)
 
-    def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Document]]:
+    def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """The execution, once it has ended."""
         run = find_local(name)
         while run.is_under_way():
@@ -176,10 +188,10 @@ class LocalClient(Client):
         yield
 
 
-def _stopped(run: LocalRun, execution: Mapping[str, Any]) -> Document:
+def _stopped(run: LocalRun, execution: Mapping[str, Any]) -> ExecutionDocument:
     """An execution that nobody performs, with its `folder`: what was interrupted can go on."""
     status = "paused" if execution["status"] in ("pending", "running") else execution["status"]
-    return {**execution, "status": status, "folder": str(run.folder)}
+    return cast(ExecutionDocument, {**execution, "status": status, "folder": str(run.folder)})
 
 
 def _chunks(path: Path, offset: int) -> Iterator[bytes]:

@@ -1,12 +1,11 @@
 """An execution in words, and on one screen: the same in tables, lines and live pictures."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from coterie.cli.render.formatting import age, clock_time, count, ran_for, short_run, state_line
 from coterie.cli.render.output import paint, print_fields, print_table, say, show, status_sign
 from coterie.cli.render.terminal_text import text_alone
-from coterie.client.calls.client import Document
+from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument
 
 STEP_ENDED = frozenset({"completed", "failed", "skipped", "cancelled"})
 WAITING = frozenset({"pending", "ready"})
@@ -22,31 +21,31 @@ def steps_done(counts: Mapping[str, int]) -> str:
     return count(total, "step") if done == total else f"{done:,} of {count(total, 'step')}"
 
 
-def step_took(step: Document) -> str:
+def step_took(step: ExecutionStepDocument) -> str:
     """The time of its present try, or of its last one; empty while it waits for the next one."""
     return "" if step["state"] in WAITING else ran_for(step)
 
 
-def step_note(step: Document) -> str:
+def step_note(step: ExecutionStepDocument) -> str:
     """The reason why a step failed, was skipped, or waits."""
-    if step["state"] == "pending" and step.get("due_at"):
+    if step["state"] == "pending" and (due_at := step.get("due_at")):
         why = f": {step['reason']}" if step["reason"] else ""
-        return f"tries again at {clock_time(step['due_at'])}{why}"
-    return str(step["reason"] or "")
+        return f"tries again at {clock_time(due_at)}{why}"
+    return step["reason"]
 
 
-def in_order(steps: Sequence[Document]) -> list[Document]:
+def in_order(steps: Sequence[ExecutionStepDocument]) -> list[ExecutionStepDocument]:
     """Sorts steps by position; the steps that a map step made (`resize[3]`) come right behind it."""
     positions = {step["id"]: step["position"] for step in steps}
 
-    def place(step: Document) -> tuple[int, int]:
+    def place(step: ExecutionStepDocument) -> tuple[int, int]:
         position: int = step["position"]
         return positions.get(step["id"].partition("[")[0], position), position
 
     return sorted(steps, key=place)
 
 
-def step_line(step: Document) -> str:
+def step_line(step: ExecutionStepDocument) -> str:
     """A step's state in one line."""
     took = step_took(step) if step["state"] in STEP_ENDED and step["state"] != "skipped" else ""
     return state_line(step["state"], step["attempt"], took, first_line(step_note(step)))
@@ -57,21 +56,21 @@ def first_line(text: str) -> str:
     return text.strip().partition("\n")[0]
 
 
-def asked_for(ask: Document) -> str:
+def asked_for(ask: AskDocument) -> str:
     """The question of an `input` step in one line: its prompt and its fields."""
-    form: Mapping[str, Any] = ask["form"]
+    form = ask["form"]
     fields = ", ".join(form.get("properties", {}))
     prompt = str(form.get("title") or "")
-    until = f", until {clock_time(ask['deadline_at'])}" if ask.get("deadline_at") else ""
+    until = f", until {clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
     return f"{prompt} ({fields}){until}" if prompt else f"{fields}{until}"
 
 
-def answer_command(execution: Document, ask: Document) -> str:
+def answer_command(execution: ExecutionDocument, ask: AskDocument) -> str:
     """The command that answers the question."""
     return f"coterie workflow answer {short_run(execution['id'])} {ask['step']}"
 
 
-def next_command(execution: Document) -> tuple[str, str] | None:
+def next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
     """The most likely next step, and the command for it."""
     name = short_run(execution["id"])
     if execution.get("folder"):  # it ran here alone
@@ -92,7 +91,7 @@ def next_command(execution: Document) -> tuple[str, str] | None:
             return None
 
 
-def print_execution(execution: Document, steps: Sequence[Document], hidden: int) -> None:
+def print_execution(execution: ExecutionDocument, steps: Sequence[ExecutionStepDocument], hidden: int) -> None:
     """The execution, some of its steps, what it asks and why it failed; the next command is talk."""
     execution, steps = text_alone(execution), text_alone(steps)
     show(f"{status_sign(execution['status'])}  {paint(execution['name'], 'bold')}  {execution['id']}")
@@ -111,7 +110,7 @@ def print_execution(execution: Document, steps: Sequence[Document], hidden: int)
     _say_rest(execution)
 
 
-def _circumstances(execution: Document) -> str:
+def _circumstances(execution: ExecutionDocument) -> str:
     told = [execution["workflow"] if execution["workflow"] != execution["name"] else ""]
     who = execution["submitter"].partition(":")[2] or execution["submitter"]
     by = f" by {who}" if who else ""
@@ -126,20 +125,20 @@ def _circumstances(execution: Document) -> str:
     return ", ".join(filter(None, told))
 
 
-def _row(step: Document, asks: bool) -> list[str]:
+def _row(step: ExecutionStepDocument, asks: bool) -> list[str]:
     attempt = str(step["attempt"]) if step["attempt"] > 1 else ""
     note = first_line(step_note(step))
     return [step["id"], status_sign("asks" if asks else step["state"]), step["type"], attempt, step_took(step), note]
 
 
-def _print_asks(execution: Document) -> None:
+def _print_asks(execution: ExecutionDocument) -> None:
     for ask in execution["asks"]:
         print()
         show(f"{paint('?', 'yellow')} {paint(ask['step'], 'bold')} asks: {asked_for(ask)}")
         show(f"  answer it: {answer_command(execution, ask)}")
 
 
-def print_outputs(execution: Document) -> None:
+def print_outputs(execution: ExecutionDocument) -> None:
     """Prints the outputs, by name."""
     import json
 
@@ -150,7 +149,7 @@ def print_outputs(execution: Document) -> None:
         print_fields(texts)
 
 
-def _say_rest(execution: Document) -> None:
+def _say_rest(execution: ExecutionDocument) -> None:
     if execution["code_changed"]:
         names = ", ".join(execution["code_changed"])
         say(f"{paint('warning:', 'yellow')} the code of {names} has changed since it was submitted")

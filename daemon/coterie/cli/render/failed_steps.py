@@ -12,7 +12,8 @@ from coterie.formats.log_lines import lines_of_step
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Client, Document
+    from coterie.client.calls.client import Client
+    from coterie.formats.documents import JobStepsDocument, RunDocument, StepDocument
 
 FAILURE_LINES: Final = 20
 FAILURES_MAX: Final = 8
@@ -36,7 +37,7 @@ def print_failures(failed: Mapping[str, FailedStep]) -> None:
             show(line)
 
 
-def failures_of(client: "Client", run: "Document", jobs: "Sequence[Document]") -> dict[str, FailedStep]:
+def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> dict[str, FailedStep]:
     """The failed steps of a run of the coterie; `jobs` has its steps. A log that cannot be had now is left out."""
     if "folder" in run:  # it ran in a terminal of its own, which has shown them
         return {}
@@ -54,7 +55,7 @@ def failures_of(client: "Client", run: "Document", jobs: "Sequence[Document]") -
     return found
 
 
-def _printed(log: Iterable[str], step: "Document", prefix: str) -> tuple[str, ...]:
+def _printed(log: Iterable[str], step: "StepDocument", prefix: str) -> tuple[str, ...]:
     """The last lines that the step printed."""
     lines = lines_of_step(log, step["started_at"], step["ended_at"], prefix)
     shown = [f"  {text}" for line in lines if (text := readable(line)) is not None]

@@ -1,9 +1,9 @@
 """Times, ids and counts as people read them."""
 
-from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final, TypedDict
 
+from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument
 from coterie.formats.humanize import count as count
 from coterie.formats.humanize import duration as duration
 
@@ -52,7 +52,14 @@ def seconds_between(begin: str | None, end: str | None, now: datetime | None = N
     return (last - datetime.fromisoformat(begin)).total_seconds()
 
 
-def ran_for(document: Mapping[str, Any]) -> str:
+class Timed(TypedDict):
+    """Any document with a start and an end: a job, a step or an execution."""
+
+    started_at: str | None
+    ended_at: str | None
+
+
+def ran_for(document: Timed) -> str:
     """The time that a job, a step or an execution has run, or ran; empty before it began."""
     begun = document["started_at"]
     return duration(seconds_between(begun, document["ended_at"])) if begun else ""
@@ -69,14 +76,11 @@ def clock_time(timestamp: str) -> str:
     return datetime.fromisoformat(timestamp).astimezone().strftime("%H:%M:%S")
 
 
-def peer_names(members: Mapping[str, Any]) -> dict[str, str]:
+def peer_names(members: MembersDocument) -> dict[str, str]:
     """The name of each peer, former ones too, from coterie.members/1; of those that share one, name and id."""
-    listed: Sequence[Mapping[str, Any]] = [*members["members"], *members.get("former", ())]
-    names = [str(member["name"]) for member in listed]
-    return {
-        str(member["peer"]): _call(str(member["name"]), str(member["peer"]), names.count(str(member["name"])))
-        for member in listed
-    }
+    listed: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members.get("former", ())]
+    names = [member["name"] for member in listed]
+    return {member["peer"]: _call(member["name"], member["peer"], names.count(member["name"])) for member in listed}
 
 
 def _call(name: str, peer: str, bearers: int) -> str:

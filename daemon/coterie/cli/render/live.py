@@ -25,11 +25,13 @@ from coterie.cli.render.terminal_text import padded, text_alone, visible_width
 from coterie.cli.workflow.follow import RUN_ENDED, ExecutionFollower, ExecutionSource, OnAsk, RunFollower, new_asks
 from coterie.cli.workflow.logs import JobLogSource, followed_lines
 from coterie.cli.workflow.status import job_note, peer_of
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import ENDED
+from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, JobDocument, RunDocument
 from coterie_protocols.errors import UserError
 
 T = TypeVar("T")
+Row = TypeVar("Row", bound=JobDocument | ExecutionStepDocument)
 TAILS_MAX = 16
 """The number of logs whose last lines are shown."""
 
@@ -43,14 +45,14 @@ FINAL_ROWS_MAX = 60
 STYLES = {name: (sign, "bright_black" if colour == "dim" else colour) for name, (sign, colour) in SIGNS.items()}
 
 
-def watch_run_live(client: Client, follower: RunFollower) -> Document:
+def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
     """Draws a run until it has ended, and leaves the last picture."""
     console = Console()
     logs = JobLogSource(client, follower.run, follower)
     tails = LogTails(lambda job: followed_lines(logs, job), follower.touch)
     names = peer_names(client.members())
 
-    def look(seen: int) -> tuple[int, Tree, Document | None]:
+    def look(seen: int) -> tuple[int, Tree, RunDocument | None]:
         nonlocal names
         seen, run = follower.after(seen, TICK_S)
         ended = run["status"] in RUN_ENDED
@@ -63,14 +65,14 @@ def watch_run_live(client: Client, follower: RunFollower) -> Document:
     return draw(console, look)
 
 
-def watch_execution_live(source: ExecutionSource, on_ask: OnAsk | None = None) -> Document:
+def watch_execution_live(source: ExecutionSource, on_ask: OnAsk | None = None) -> ExecutionDocument:
     """Draws an execution until it has ended, and leaves the last picture. Questions are asked between two pictures."""
     console = Console()
     follower = ExecutionFollower(source)
     tails = LogTails(source.lines, follower.touch)
     asked = set[str]()
 
-    def look(seen: int) -> tuple[int, Tree | None, tuple[Document, list[Document]] | None]:
+    def look(seen: int) -> tuple[int, Tree | None, tuple[ExecutionDocument, list[AskDocument]] | None]:
         seen, execution, steps = follower.after(seen, TICK_S)
         if execution is None:
             return seen, None, None
@@ -135,10 +137,10 @@ class LogTails:
         self._reading.discard(name)
 
 
-def run_tree(run: Document, names: Mapping[str, str], last: Mapping[str, str], rows_max: int | None) -> Tree:
+def run_tree(run: RunDocument, names: Mapping[str, str], last: Mapping[str, str], rows_max: int | None) -> Tree:
     """The picture of a run; where it has more rows than `rows_max`, ended and waiting jobs are only counted."""
     run, names, last = text_alone(run), text_alone(names), text_alone(last)
-    jobs: list[Document] = run["jobs"]
+    jobs = run["jobs"]
     took = duration(seconds_between(run["submitted_at"], run["ended_at"]))
     tree = _tree(run["workflow"], run["status"], f"{took}  {run['run']}")
     lines = {job["id"]: last[job["id"]] for job in jobs if job["status"] == "running" and last.get(job["id"])}
@@ -159,7 +161,11 @@ def run_tree(run: Document, names: Mapping[str, str], last: Mapping[str, str], r
 
 
 def execution_tree(
-    execution: Document, steps: Sequence[Document], last: Mapping[str, str], rows_max: int, tell_answer: bool = True
+    execution: ExecutionDocument,
+    steps: Sequence[ExecutionStepDocument],
+    last: Mapping[str, str],
+    rows_max: int,
+    tell_answer: bool = True,
 ) -> Tree:
     """The picture; where there are more rows than `rows_max`, what ended and what waits is only counted.
 
@@ -186,7 +192,7 @@ def execution_tree(
     return tree
 
 
-def _step(step: Document, name: str, ask: Document | None) -> Text:
+def _step(step: ExecutionStepDocument, name: str, ask: AskDocument | None) -> Text:
     if ask is None:
         row = _row(step["state"], name)
         note = first_line(step_note(step))
@@ -195,7 +201,7 @@ def _step(step: Document, name: str, ask: Document | None) -> Text:
     return row.append(f"  {asked_for(ask)}", "yellow")
 
 
-def _step_urgency(step: Document) -> int:
+def _step_urgency(step: ExecutionStepDocument) -> int:
     """Sorts failed and running steps first, and the quiet children of map steps last."""
     urgency = STEP_URGENCY[step["state"]]
     return urgency + len(STEP_URGENCY) if urgency >= URGENT_MAX and step["id"].endswith("]") else urgency
@@ -229,9 +235,7 @@ def _width(texts: Iterable[str]) -> int:
     return max(map(visible_width, texts), default=0)
 
 
-def _most_urgent(
-    rows: Sequence[Document], urgency: Callable[[Document], int], lines: Collection[str], room: int
-) -> list[Document]:
+def _most_urgent(rows: Sequence[Row], urgency: Callable[[Row], int], lines: Collection[str], room: int) -> list[Row]:
     """Chooses as many rows as there is room for, in their order; those in `lines` have their last line below them."""
     chosen = set[str]()
     for row in sorted(rows, key=urgency):

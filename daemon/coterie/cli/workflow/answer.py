@@ -13,6 +13,7 @@ from coterie.cli.workflow.control import show
 from coterie.cli.workflow.targets import find_execution
 from coterie.cli.workflow.typed_values import ask_person, described, filled, pairs
 from coterie.client.calls.client import Document
+from coterie.formats.documents import ExecutionDocument
 from coterie.system.given_file import json_in, read_given
 from coterie_protocols.errors import UserError
 
@@ -45,7 +46,7 @@ def answer(
     show(client.command(execution["id"], "answer", {"step": step, "value": value}), as_json)
 
 
-def _form(execution: Document, step: str) -> Document:
+def _form(execution: ExecutionDocument, step: str) -> Document:
     for ask in execution["asks"]:
         if ask["step"] == step:
             form: Document = ask["form"]

@@ -10,6 +10,7 @@ from coterie.cli.render.formatting import age, short_run
 from coterie.cli.render.output import give, print_json, say
 from coterie.cli.workflow.targets import find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
+from coterie.formats.documents import ExecutionDocument, RunOrExecutionDocument
 from coterie_protocols.errors import NotFound, UserError
 
 GOES_ON = frozenset({"queued", "pending", "running", "paused"})
@@ -44,7 +45,7 @@ def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
         say(told)
 
 
-def _ended(found: Document, name: str) -> str:
+def _ended(found: RunOrExecutionDocument, name: str) -> str:
     again = f"run it again: coterie workflow rerun {short_run(name)}"
     return f"nothing to cancel: it ended {age(found['ended_at'])} ({found['status']}); {again}"
 
@@ -115,14 +116,14 @@ def _change(socket: Path | None, as_json: bool, run: str, verb: str, body: Docum
     show(client.command(found["id"], verb, body), as_json)
 
 
-def show(document: Document, as_json: bool) -> None:
+def show(document: ExecutionDocument, as_json: bool) -> None:
     """Prints the result of a command: the id, or the whole execution as JSON."""
     from coterie.cli.render.execution_table import next_command  # `cancel` and `approve` do without
 
     if as_json:
         print_json(document)
         return
-    give(str(document["id"]))
+    give(document["id"])
     following = next_command(document)
     say(document["status"] + (f"; {following[0]}: {following[1]}" if following else ""))
 

@@ -14,6 +14,7 @@ from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.overview.why_waiting import why_skipped, why_waiting
+from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 
 DETAIL_LINES_MAX = 20
 UNTOLD = frozenset({"expanded"})
@@ -37,9 +38,9 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         print_explanation(document["steps"])
 
 
-def explain_run(run: Document, members: Document, wanted: str | None) -> Document:
+def explain_run(run: RunDocument, members: MembersDocument, wanted: str | None) -> Document:
     """coterie.run-explanation/1, of one job or of all that are not simply done. Raises NotFound."""
-    jobs: list[Document] = run["jobs"]
+    jobs = run["jobs"]
     if wanted is not None:
         name = find_job(run, wanted)
         chosen = [job for job in jobs if job["id"] == name]
@@ -49,7 +50,7 @@ def explain_run(run: Document, members: Document, wanted: str | None) -> Documen
     return {"schema": "coterie.run-explanation/1", "run": run["run"], "steps": steps}
 
 
-def _explained(job: Document, jobs: Sequence[Document], members: Document, priority: float) -> Document:
+def _explained(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument, priority: float) -> Document:
     return {
         "step": job["id"],
         "state": job["status"],
@@ -59,13 +60,13 @@ def _explained(job: Document, jobs: Sequence[Document], members: Document, prior
     }
 
 
-def _risen(job: Document, priority: float) -> str:
+def _risen(job: JobDocument, priority: float) -> str:
     """Tells how waiting has raised the priority of a job, if it has."""
     now = job.get("priority_now")  # an older daemon does not tell it
     return "" if now is None or now >= priority else f"\nits priority has risen from {priority:g} to {now:g} by waiting"
 
 
-def _why(job: Document, jobs: Sequence[Document], members: Document) -> str:
+def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument) -> str:
     names = peer_names(members)
     where = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
     tries = f", try {job['attempt']}: an earlier one failed or its peer was lost" if job["attempt"] > 1 else ""
@@ -83,7 +84,7 @@ def _why(job: Document, jobs: Sequence[Document], members: Document) -> str:
             return f"ended{where}{said}{tries}"
 
 
-def print_explanation(steps: list[Document]) -> None:
+def print_explanation(steps: list[ExplainedStepDocument]) -> None:
     """Each step with its state, why, and what happened to it before."""
     if not steps:
         show("every step completed at its first try")

@@ -6,12 +6,13 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from coterie.cli.render.execution_table import STEP_ENDED, in_order
 from coterie.cli.render.log_blocks import lines_of
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import ENDED
+from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, RunDocument
 from coterie_protocols.errors import TryLater, UserError
 
 T = TypeVar("T")
@@ -22,7 +23,7 @@ STEPS_FIRST_MAX = 1000
 STEPS_KEPT_MAX = 5000
 
 
-OnAsk = Callable[[Document], None]
+OnAsk = Callable[[AskDocument], None]
 """Answers a question: {step, form, deadline_at}."""
 
 
@@ -93,11 +94,11 @@ class RunFollower:
         self._changes.read(self._follow)
 
     @property
-    def run(self) -> Document:
+    def run(self) -> RunDocument:
         """The run as it is now."""
         return self._run
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, Document]:
+    def after(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
         """(version, run) once there is a version later than `seen`, or as it was after `timeout_s`.
 
         Raises the UserError that ended the stream.
@@ -118,18 +119,18 @@ class RunFollower:
                 if document["status"] in RUN_ENDED:
                     return
 
-    def _now(self, run: Document) -> None:
+    def _now(self, run: RunDocument) -> None:
         self._run = run
 
 
 class ExecutionSource(Protocol):
     """Tells of one execution."""
 
-    def events(self) -> Iterator[tuple[str, Document]]:
+    def events(self) -> Iterator[tuple[str, Any]]:
         """("execution", coterie.execution/1) first, then also ("step", a step), as they change, until it has ended."""
         ...
 
-    def steps(self) -> Iterator[Document]:
+    def steps(self) -> Iterator[ExecutionStepDocument]:
         """The first of its steps as they are now, STEPS_FIRST_MAX at most."""
         ...
 
@@ -145,11 +146,11 @@ class DaemonSource:
         self._client = client
         self.execution = execution
 
-    def events(self) -> Iterator[tuple[str, Document]]:
+    def events(self) -> Iterator[tuple[str, Any]]:
         """The events of the daemon. Raises StreamEnded when it goes away."""
         return self._client.execution_events(self.execution)
 
-    def steps(self) -> Iterator[Document]:
+    def steps(self) -> Iterator[ExecutionStepDocument]:
         """Its first steps."""
         return islice(self._client.all_steps(self.execution), STEPS_FIRST_MAX)
 
@@ -159,7 +160,7 @@ class DaemonSource:
         return lines_of(chunks)
 
 
-def new_asks(execution: Document, asked: set[str]) -> list[Document]:
+def new_asks(execution: ExecutionDocument, asked: set[str]) -> list[AskDocument]:
     """The questions that are new; `asked` is kept up to date."""
     new = [ask for ask in execution["asks"] if ask["step"] not in asked]
     asked.clear()
@@ -176,12 +177,12 @@ class ExecutionFollower:
     def __init__(self, source: ExecutionSource) -> None:
         self._source = source
         self._changes = ChangeCounter()
-        self._steps: dict[str, Document] = {}
-        self._execution: Document | None = None
+        self._steps: dict[str, ExecutionStepDocument] = {}
+        self._execution: ExecutionDocument | None = None
         self.last: dict[str, str] = {}
         self._changes.read(self._follow)
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, Document | None, list[Document]]:
+    def after(self, seen: int, timeout_s: float) -> tuple[int, ExecutionDocument | None, list[ExecutionStepDocument]]:
         """(version, execution, steps in their order) once there is a later version, or as it was after `timeout_s`.
 
         Before the first news there is no execution. Raises the UserError that ended the news.
@@ -207,7 +208,7 @@ class ExecutionFollower:
                 self.last[document["step"]] = document["text"].strip()
                 self.touch()
 
-    def _now(self, execution: Document | None, steps: list[Document]) -> None:
+    def _now(self, execution: ExecutionDocument | None, steps: list[ExecutionStepDocument]) -> None:
         for step in steps:
             self._steps.pop(step["id"], None)  # so that the order is that of the last change
             self._steps[step["id"]] = step

@@ -10,7 +10,8 @@ from coterie.cli.render.execution_table import steps_done
 from coterie.cli.render.formatting import age, count, duration, ran_for, seconds_between, short_run
 from coterie.cli.render.output import print_json, print_table, say, status_sign
 from coterie.cli.workflow.targets import executions_of, is_execution
-from coterie.client.calls.client import DaemonNotRunning, Document
+from coterie.client.calls.client import DaemonNotRunning
+from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 
 
 @click.command("list", epilog="Example:  coterie workflow list --limit 5")
@@ -34,7 +35,8 @@ def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     if as_json:
         print_json({**document, "executions": executions, "local": local})
         return
-    rows = sorted(map(_row, [*document["runs"], *executions, *local]), reverse=True)[:limit]
+    listed: list[RunOrExecutionDocument] = [*document["runs"], *executions, *local]
+    rows = sorted(map(_row, listed), reverse=True)[:limit]
     if not rows:
         say("no runs yet; submit one: coterie workflow submit FILE --watch")
         return
@@ -42,15 +44,15 @@ def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     print_table(headings, [row for _, row in rows], spare=["done", "event", "took", "kind"])
 
 
-def _row(document: Document) -> tuple[str, list[str]]:
+def _row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
     """The start of the run, and its cells."""
     if is_execution(document):
         return document["created_at"], _execution(document)
     return document["submitted_at"], _run(document)
 
 
-def _run(run: Document) -> list[str]:
-    jobs: list[Document] = run["jobs"]
+def _run(run: RunDocument) -> list[str]:
+    jobs = run["jobs"]
     ended = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
     return [
         short_run(run["run"]),
@@ -64,13 +66,13 @@ def _run(run: Document) -> list[str]:
     ]
 
 
-def _waits_for_people(run: Document) -> bool:
+def _waits_for_people(run: RunDocument) -> bool:
     """Does nothing of a run go on before somebody approves it?"""
     going_on = [job for job in run["jobs"] if job["status"] in ("queued", "running")]
     return not going_on and any(job.get("approvers") for job in run["jobs"])
 
 
-def _execution(execution: Document) -> list[str]:
+def _execution(execution: ExecutionDocument) -> list[str]:
     return [
         short_run(execution["id"]),
         "local" if "folder" in execution else "execution",

@@ -15,8 +15,9 @@ from coterie.cli.render.output import print_json, say
 from coterie.cli.render.terminal_text import one_line, visible_width
 from coterie.cli.workflow.follow import JOB_ENDED, LOOK_S, RUN_ENDED, DaemonSource, ExecutionFollower, RunFollower
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
-from coterie.client.calls.client import Client, Document, Refused
+from coterie.client.calls.client import Client, Refused
 from coterie.client.calls.client_executions import ENDED
+from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument
 from coterie_protocols.errors import TryLater, UserError
 
 FOLLOWED_MAX = 32  # logs that are read at a time
@@ -75,7 +76,7 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
     for each in jobs:
         if each["missing"]:
             say(f"{each['id']}: {each['missing']}")
-    summaries = {each["id"]: [step["summary"] for step in each["steps"]] for each in jobs}
+    summaries = {each["id"]: [step["summary"] or "" for step in each["steps"]] for each in jobs}
     text = summaries_text(summaries, named=len(jobs) > 1)
     if text:
         print_markdown(text)
@@ -119,8 +120,8 @@ class JobLogSource:
 
     unsaid: Collection[int] = ()
 
-    def __init__(self, client: Client, run: Document, follower: RunFollower | None = None) -> None:
-        self.id = str(run["run"])
+    def __init__(self, client: Client, run: RunDocument, follower: RunFollower | None = None) -> None:
+        self.id = run["run"]
         self._client = client
         self._run = run
         self._follower = follower
@@ -145,8 +146,8 @@ class StepLogSource:
 
     unsaid: Collection[int] = (NOT_FOUND,)
 
-    def __init__(self, client: Client, execution: Document) -> None:
-        self.id = str(execution["id"])
+    def __init__(self, client: Client, execution: ExecutionDocument) -> None:
+        self.id = execution["id"]
         self._client = client
         self._follower: ExecutionFollower | None = None
 
@@ -165,11 +166,11 @@ class StepLogSource:
         return self._client.step_log(self.id, part, attempt, follow, offset)
 
 
-def _jobs(run: Document) -> LoggedParts:
+def _jobs(run: RunDocument) -> LoggedParts:
     return {job["id"]: _part(job["attempt"], job["status"], JOB_ENDED) for job in run["jobs"]}
 
 
-def _steps(steps: Iterable[Document]) -> LoggedParts:
+def _steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
     return {step["id"]: _part(step["attempt"], step["state"], STEP_ENDED) for step in steps}
 
 

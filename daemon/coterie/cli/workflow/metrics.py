@@ -9,7 +9,7 @@ from coterie.cli.options import client_of, daemon_options, run_argument
 from coterie.cli.render.formatting import count, duration
 from coterie.cli.render.output import give, paint, print_fields, print_json, print_table, say, show
 from coterie.cli.workflow.targets import find_execution
-from coterie.client.calls.client import Document
+from coterie.formats.documents import MetricsDocument, StepMetricsDocument
 from coterie_protocols.errors import UserError
 
 COLUMNS_MIN, COLUMNS_MAX = 20, 1000
@@ -56,7 +56,7 @@ def metrics(socket: Path | None, as_json: bool, run: str) -> None:
     print_metrics(document)
 
 
-def print_metrics(metrics: Document) -> None:
+def print_metrics(metrics: MetricsDocument) -> None:
     """The sums, the path that determined the end, and the steps that took longest."""
     efficiency = metrics["parallel_efficiency"]
     print_fields(
@@ -73,17 +73,17 @@ def print_metrics(metrics: Document) -> None:
     _print_steps(metrics)
 
 
-def _total(metrics: Document) -> str:
+def _total(metrics: MetricsDocument) -> str:
     return duration(metrics["queue_wait_s"])
 
 
-def _retries(metrics: Document) -> str:
+def _retries(metrics: MetricsDocument) -> str:
     lost = f", {count(metrics['lost'], 'try')} lost with the daemon" if metrics["lost"] else ""
     return f"{metrics['retries']:,}{lost}".replace("trys", "tries")
 
 
-def _print_path(metrics: Document) -> None:
-    path: list[Document] = metrics["critical_path"]
+def _print_path(metrics: MetricsDocument) -> None:
+    path = metrics["critical_path"]
     if len(path) < 2:
         return
     print()
@@ -95,9 +95,9 @@ def _print_path(metrics: Document) -> None:
         show(paint(f"  ... and {len(path) - PATH_SHOWN_MAX:,} more", "dim"))
 
 
-def _print_steps(metrics: Document) -> None:
+def _print_steps(metrics: MetricsDocument) -> None:
     ran = [step for step in metrics["by_step"] if step["duration_max_s"] is not None]
-    steps = sorted(ran, key=lambda step: step["duration_max_s"], reverse=True)
+    steps = sorted(ran, key=lambda step: step["duration_max_s"] or 0.0, reverse=True)
     if not steps:
         return
     print()
@@ -107,8 +107,8 @@ def _print_steps(metrics: Document) -> None:
         show(paint(f"... and {metrics['steps'] - len(rows):,} more; all of them: --json", "dim"))
 
 
-def _row(step: Document) -> list[str]:
+def _row(step: StepMetricsDocument) -> list[str]:
     items = f"{step['items']:,}" if step["items"] > 1 else ""
-    times = ("duration_p50_s", "duration_max_s", "queue_wait_p50_s", "queue_wait_max_s")
+    times = (step["duration_p50_s"], step["duration_max_s"], step["queue_wait_p50_s"], step["queue_wait_max_s"])
     retries = str(step["retries"]) if step["retries"] else ""
-    return [step["step"], items, *("" if step[name] is None else duration(step[name]) for name in times), retries]
+    return [step["step"], items, *("" if seconds is None else duration(seconds) for seconds in times), retries]

@@ -12,7 +12,8 @@ from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import submission
 from coterie.cli.workflow.submit import given_to_schedule, task_options
 from coterie.cli.workflow.typed_values import typed_inputs
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RegistrationDocument
 from coterie_protocols.errors import UserError
 
 
@@ -82,7 +83,7 @@ def register(
 
 def _register_engine_file(
     client: Client, file: Path, name: str, cron: tuple[str, ...], missed: Any, overlap: Any, given: dict[str, Any]
-) -> Document:
+) -> RegistrationDocument:
     from coterie.client.registering import register_scheduled
     from coterie.client.request import prepare_file
     from coterie.client.schedule import schedule_of

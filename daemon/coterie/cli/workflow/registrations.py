@@ -11,7 +11,7 @@ from coterie.cli.render.formatting import age, duration, seconds_between, short_
 from coterie.cli.render.output import print_json, print_table, say, status_sign
 
 if TYPE_CHECKING:
-    from coterie.client.calls.client import Document
+    from coterie.formats.documents import RegistrationDocument
 
 COMMIT_CHARS = 10
 
@@ -32,7 +32,7 @@ def registered(socket: Path | None, as_json: bool) -> None:
     print_table(headings, rows, spare=["when", "in", "last run", "events"])
 
 
-def _row(each: "Document") -> list[str]:
+def _row(each: "RegistrationDocument") -> list[str]:
     at = next_at(each)
     zones = [(schedule["cron"], schedule["timezone"]) for schedule in each["schedules"]]
     return [
@@ -59,13 +59,13 @@ def unregister(socket: Path | None, as_json: bool, name: str) -> None:
         say(f"{name} is no longer registered")
 
 
-def next_at(registration: "Document") -> str | None:
+def next_at(registration: "RegistrationDocument") -> str | None:
     """The next start by its schedule (RFC 3339 UTC), None if there is none."""
     times: list[str] = [schedule["next_at"] for schedule in registration["schedules"] if schedule["next_at"]]
     return min(times, default=None)
 
 
-def next_time_in_words(registration: "Document") -> str:
+def next_time_in_words(registration: "RegistrationDocument") -> str:
     """`starts next 2026-12-18 05:00 +0000, in 3 h 5 min`, or by what else it starts."""
     at = next_at(registration)
     if at is None:
@@ -92,6 +92,6 @@ def local_time(at: str) -> str:
     return datetime.fromisoformat(at).astimezone().strftime("%Y-%m-%d %H:%M %z")
 
 
-def until(at: str) -> str:
+def until(at: str | None) -> str:
     """The time that is left until `at`."""
     return duration(-seconds_between(at, None))

@@ -9,8 +9,9 @@ from coterie.cli.render.formatting import short_run
 from coterie.cli.render.output import give, print_json, say
 from coterie.cli.workflow.control import show
 from coterie.cli.workflow.secret_options import given_values, secret_options
-from coterie.cli.workflow.targets import find_target, is_execution
-from coterie.client.calls.client import Client, Document
+from coterie.cli.workflow.targets import find_target, id_of, is_execution
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
 EPILOG = """\b
@@ -56,6 +57,7 @@ def rerun(
         raise UserError("--failed and one job or step are two different things", "give one of them")
     client = client_of(socket)
     found = find_target(client, run)
+    document: RunOrExecutionDocument
     if is_execution(found):
         if secret or secret_file:
             raise UserError("an execution has no secrets", "leave out --secret and --secret-file")
@@ -70,11 +72,11 @@ def rerun(
     elif as_json:
         print_json(document)
     else:
-        give(str(document["run"]))
+        give(document["run"])
         say(f"attempt {document['run_attempt']}; follow it with: coterie workflow watch {short_run(document['run'])}")
 
 
-def _watch(client: Client, document: Document, as_json: bool) -> int:
+def _watch(client: Client, document: RunOrExecutionDocument, as_json: bool) -> int:
     from coterie.cli.workflow.submit import watch
 
-    return watch(client, str(document["id"] if is_execution(document) else document["run"]), as_json)
+    return watch(client, id_of(document), as_json)

@@ -22,8 +22,9 @@ from coterie.cli.render.output import SIGNS, folded, paint, print_json, print_ta
 from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.registrations import occasion_in_words
 from coterie.cli.workflow.targets import find_run, is_execution
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
 from coterie.cluster.overview.why_waiting import refusals
+from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import listed
 
 STEPS_SHOWN = 50
@@ -54,7 +55,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool) -> No
         _execution(client, document, everything, as_json)
         return
     begun = any(job["ended_at"] for job in document["jobs"])
-    jobs: list[Document] = client.run_steps(document["run"])["jobs"] if begun else []
+    jobs = client.run_steps(document["run"])["jobs"] if begun else []
     if as_json:
         print_json({**document, "steps": jobs})
         return
@@ -63,7 +64,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool) -> No
     print_hints(document, jobs)
 
 
-def _execution(client: Client, document: Document, everything: bool, as_json: bool) -> None:
+def _execution(client: Client, document: ExecutionDocument, everything: bool, as_json: bool) -> None:
     from coterie.cli.render.execution_table import print_execution
 
     steps = list(islice(client.all_steps(document["id"]), None if everything else STEPS_SHOWN))
@@ -73,7 +74,7 @@ def _execution(client: Client, document: Document, everything: bool, as_json: bo
         print_execution(document, steps, sum(document["counts"].values()) - len(steps))
 
 
-def print_run(run: Document, names: Mapping[str, str]) -> None:
+def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     """The run, its jobs, and why each failed; `names` says what to call each peer."""
     run, names = text_alone(run), text_alone(names)
     took = f", took {duration(seconds_between(run['submitted_at'], run['ended_at']))}" if run["ended_at"] else ""
@@ -82,8 +83,8 @@ def print_run(run: Document, names: Mapping[str, str]) -> None:
     show(folded(f"{status_sign(run['status'])}  {paint(run['workflow'], 'bold')}  {run['run']}", 2))
     circumstances = f"{event} {by}, {age(run['submitted_at'])}{took}"
     show(f"  {paint(folded(circumstances, 2), 'dim')}")
-    if run.get("rerun_of"):
-        show(paint(f"  attempt {run['run_attempt']}: runs {short_run(run['rerun_of'])} again", "dim"))
+    if original := run.get("rerun_of"):
+        show(paint(f"  attempt {run['run_attempt']}: runs {short_run(original)} again", "dim"))
     print()
     headings = ["job", "status", "peer", "try", "took", "note"]
     print_table(headings, [_row(job, names) for job in run["jobs"]], spare=["try", "peer"])
@@ -91,7 +92,7 @@ def print_run(run: Document, names: Mapping[str, str]) -> None:
         show(line)
 
 
-def refused_jobs(run: Document, names: Mapping[str, str]) -> Iterator[str]:
+def refused_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """The jobs that no member may run, with the reason of each machine; those with the same reasons together."""
     alike = dict[tuple[str, ...], list[str]]()
     for job in run["jobs"]:
@@ -102,26 +103,26 @@ def refused_jobs(run: Document, names: Mapping[str, str]) -> Iterator[str]:
         yield from (f"  {reason}" for reason in reasons)
 
 
-def job_note(job: Document) -> str:
+def job_note(job: JobDocument) -> str:
     """The reason why a job failed, or what it does now."""
     if job["reason"]:
-        return str(job["reason"])
-    if job.get("kept_from"):
-        return f"kept from {short_run(job['kept_from'])}"
+        return job["reason"]
+    if earlier_run := job.get("kept_from"):
+        return f"kept from {short_run(earlier_run)}"
     return str((job["step"] if job["status"] == "running" else job.get("approval")) or "")
 
 
-def peer_of(job: Document, names: Mapping[str, str]) -> str:
+def peer_of(job: JobDocument, names: Mapping[str, str]) -> str:
     """The peer that holds or held the job."""
     return names.get(job["peer"], short_peer(job["peer"])) if job["peer"] else ""
 
 
-def _row(job: Document, names: Mapping[str, str]) -> list[str]:
+def _row(job: JobDocument, names: Mapping[str, str]) -> list[str]:
     attempt = str(job["attempt"]) if job["attempt"] else ""
     return [job["id"], status_sign(job["status"]), peer_of(job, names), attempt, ran_for(job), job_note(job)]
 
 
-def print_steps(run: Document, jobs: Sequence[Document], everything: bool) -> None:
+def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: bool) -> None:
     """The steps of failed jobs, or with `everything` of all; then what was pointed out, the errors first."""
     run, jobs = text_alone(run), text_alone(jobs)
     failed = {job["id"] for job in run["jobs"] if job["status"] in ("failure", "cancelled")}
@@ -133,7 +134,7 @@ def print_steps(run: Document, jobs: Sequence[Document], everything: bool) -> No
     _print_annotations(jobs)
 
 
-def _print_job(job: Document) -> None:
+def _print_job(job: JobStepsDocument) -> None:
     show(f"\n{paint(job['id'], 'bold')}")
     rows: list[list[str]] = []
     for step in job["steps"]:
@@ -147,7 +148,7 @@ def _print_job(job: Document) -> None:
         print_table(["", "", "", ""], rows)
 
 
-def _print_annotations(jobs: Sequence[Document]) -> None:
+def _print_annotations(jobs: Sequence[JobStepsDocument]) -> None:
     found = sorted(_annotations(jobs), key=lambda each: list(LEVELS).index(each[1]["level"]))
     if not found:
         return
@@ -158,7 +159,7 @@ def _print_annotations(jobs: Sequence[Document]) -> None:
         show(paint(f"  … {len(found) - ANNOTATIONS_SHOWN} more: see --json", "dim"))
 
 
-def _print_annotation(job: str, annotation: Document) -> None:
+def _print_annotation(job: str, annotation: AnnotationDocument) -> None:
     sign, colour = LEVELS[annotation["level"]]
     place = ":".join(str(part) for part in (annotation["file"], annotation["line"], annotation["column"]) if part)
     heading = "  ".join(part for part in (paint(job, "dim"), place, paint(annotation["title"], "bold")) if part)
@@ -173,7 +174,7 @@ def _print_annotation(job: str, annotation: Document) -> None:
         show(paint(f"      … {count(len(lines) - LINES_SHOWN, 'line')} more", "dim"))
 
 
-def _annotations(jobs: Sequence[Document]) -> Iterator[tuple[str, Document]]:
+def _annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[tuple[str, AnnotationDocument]]:
     for job in jobs:
         for step in job["steps"]:
             for annotation in step["annotations"]:
@@ -182,14 +183,14 @@ def _annotations(jobs: Sequence[Document]) -> Iterator[tuple[str, Document]]:
                     yield job["id"], annotation
 
 
-def rerun_command(run: Document) -> str:
+def rerun_command(run: RunDocument) -> str:
     """The command that runs the failed jobs again."""
     if "folder" in run:  # `coterie run` kept it on this machine
         return f"coterie workflow run --resume {run['run']}"
     return f"coterie workflow rerun {short_run(run['run'])}" + (" --failed" if run["placement"] == "job" else "")
 
 
-def print_hints(run: Document, jobs: Sequence[Document]) -> None:
+def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     """Prints the commands that tell more."""
     name = short_run(run["run"])
     hints: list[str] = []

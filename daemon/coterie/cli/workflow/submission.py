@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 from coterie.cli.render.output import say
 from coterie.cli.workflow.secret_options import given_values, read_payload
 from coterie.cli.workflow.typed_values import pairs
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import RunDocument
 
 if TYPE_CHECKING:
     from coterie.cli.workflow.file import LocalWorkflow
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 PRIORITIES = {"critical": 1.0, "high": 2.0, "normal": 3.0, "low": 4.0, "background": 6.0}
 
 
-def submit_file(client: Client, file: Path, *, payload: Path | None = None, **given: Any) -> Document:
+def submit_file(client: Client, file: Path, *, payload: Path | None = None, **given: Any) -> RunDocument:
     """Submits a run of a file; `given` are the options of `submission`. Raises UserError."""
     return client.submit(submission(client, file, payload={} if payload is None else read_payload(payload), **given))
 

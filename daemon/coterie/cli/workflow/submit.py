@@ -13,9 +13,10 @@ from coterie.cli.render.formatting import short_run
 from coterie.cli.render.output import give, paint, print_json, say
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import PRIORITIES, submit_file
-from coterie.cli.workflow.targets import names_execution
+from coterie.cli.workflow.targets import id_of, is_execution, names_execution
 from coterie.cli.workflow.typed_values import typed_inputs
 from coterie.client.calls.client import Client, Document
+from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
 FOR_ACTIONS = frozenset({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
@@ -129,17 +130,17 @@ def _submit(client: Client, given: Mapping[str, Any], said: set[str], as_json: b
 
     if is_engine_workflow(given["file"]):
         document = _execute(client, given, said)
-        name = str(document["id"] if "id" in document else document["run"])
     else:
         _refuse(said & FOR_ENGINE, "`coterie: 1` files")
         document = submit_file(client, **{key: value for key, value in given.items() if key not in FOR_ENGINE})
-        name = str(document["run"])
         if not as_json:
             from coterie.cli.workflow.tags import warn_of_github_tags
 
             warn_of_github_tags(given["file"])
+    name = id_of(document)
     if not as_json:
-        _warn_of_refusals(client, document)
+        if not is_execution(document):
+            _warn_of_refusals(client, document)
         _warn_of_isolation(client, name)
     if watching:
         return name
@@ -151,9 +152,9 @@ def _submit(client: Client, given: Mapping[str, Any], said: set[str], as_json: b
     return name
 
 
-def _warn_of_refusals(client: Client, run: Document) -> None:
+def _warn_of_refusals(client: Client, run: RunDocument) -> None:
     """Says which jobs no member may run, so that nobody waits for them, and which machines leave the run to others."""
-    if run.get("limits") or any(job.get("refused_by") for job in run.get("jobs", ())):
+    if run.get("limits") or any(job.get("refused_by") for job in run["jobs"]):
         from coterie.cli.render.formatting import peer_names
         from coterie.cli.workflow.status import refused_jobs
 
@@ -189,7 +190,7 @@ def _refuse(options: set[str], whose: str) -> None:
         raise UserError(f"--{min(options).replace('_', '-')} is for {whose}", "leave it out")
 
 
-def _execute(client: Client, given: Mapping[str, Any], said: set[str]) -> Document:
+def _execute(client: Client, given: Mapping[str, Any], said: set[str]) -> RunOrExecutionDocument:
     """Submits a `coterie: 1` file, with its source tree if a step needs it. Raises InvalidWorkflow, UserError."""
     from coterie.client.request import prepare_file, upload_tree
     from coterie.client.spread import submit_spread

@@ -11,7 +11,8 @@ from coterie.cli.render.formatting import short_run
 from coterie.cli.render.output import paint, print_json, say, show
 from coterie.cli.workflow.secret_options import payload_of
 from coterie.cli.workflow.typed_values import pairs
-from coterie.client.calls.client import Client, Document
+from coterie.client.calls.client import Client
+from coterie.formats.documents import OutcomeDocument
 from coterie_protocols.errors import UserError
 
 
@@ -54,7 +55,7 @@ def trigger(
         request = {"event": event, "payload": told, "inputs": pairs(inputs, "--input ")}
         if workflow:
             request["workflow"] = workflow
-        document: Document = client.trigger(request)
+        document = client.trigger(request)
     else:
         document = {
             "schema": "coterie.trigger/1",
@@ -69,7 +70,7 @@ def trigger(
         show(_line(outcome))
 
 
-def _line(outcome: Document) -> str:
+def _line(outcome: OutcomeDocument) -> str:
     if outcome["run"] is None:
         return f"{paint('–', 'dim')} {outcome['workflow']}: not started, {outcome['reason']}"
     return f"{paint('✓', 'green')} {outcome['workflow']}: run {short_run(outcome['run'])}, since {outcome['reason']}"
@@ -77,7 +78,7 @@ def _line(outcome: Document) -> str:
 
 def _trigger_directory(
     client: Client, directory: Path, event: str, payload: Mapping[str, object], inputs: Sequence[str]
-) -> list[Document]:
+) -> list[OutcomeDocument]:
     """Starts the workflows of a directory for an event, and returns the effect on each, as in coterie.trigger/1."""
     from coterie.cli.workflow.file import git_facts
     from coterie.source.git.changes import changed_paths
@@ -103,7 +104,7 @@ def _outcome(
     payload: Mapping[str, Any],
     changed: Sequence[str] | None,
     inputs: Sequence[str],
-) -> Document:
+) -> OutcomeDocument:
     from coterie.cli.workflow.submission import submission
     from coterie.system.given_file import workflow_content
     from coterie_protocols.workflow.plan import triggers_in

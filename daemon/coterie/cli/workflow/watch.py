@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
+from typing import TypeVar
 
 import click
 
@@ -27,11 +28,20 @@ from coterie.cli.render.output import print_json, say, show
 from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.follow import LOOK_S, RUN_ENDED, DaemonSource, ExecutionSource, OnAsk, RunFollower, new_asks
 from coterie.cli.workflow.status import job_note, peer_of, print_steps, rerun_command
-from coterie.cli.workflow.targets import executions_of, find_run, is_execution
-from coterie.client.calls.client import Client, DaemonNotRunning, Document, StreamEnded
+from coterie.cli.workflow.targets import created_at, executions_of, find_run, id_of, is_execution
+from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
 from coterie.client.calls.client_executions import ENDED
+from coterie.formats.documents import (
+    AskDocument,
+    ExecutionDocument,
+    ExecutionStepDocument,
+    JobDocument,
+    RunDocument,
+    RunOrExecutionDocument,
+)
 from coterie_protocols.errors import NotFound, UserError
 
+State = TypeVar("State", bound=RunOrExecutionDocument)
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 BEGUN_SHOWN_MAX = 50
@@ -56,15 +66,20 @@ def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: st
     context.exit(watch_run(client, found["run"], as_json))
 
 
-def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, Document]:
+def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
     """Asks which where several do. Raises NotFound where none does, UserError where nobody can be asked."""
     from coterie.cli.local.local_client import LocalClient  # `coterie run` does without
 
     local = LocalClient()
-    running: list[tuple[Client, Document]] = [(local, each) for each in local.newest(LOOKED_THROUGH) if _runs(each)]
+    running: list[tuple[Client, RunOrExecutionDocument]] = [
+        (local, each) for each in local.newest(LOOKED_THROUGH) if _runs(each)
+    ]
     client = client_of(socket)
     try:
-        there = [*client.runs(LOOKED_THROUGH)["runs"], *executions_of(client, LOOKED_THROUGH)]
+        there: list[RunOrExecutionDocument] = [
+            *client.runs(LOOKED_THROUGH)["runs"],
+            *executions_of(client, LOOKED_THROUGH),
+        ]
         running += [(client, each) for each in there if _runs(each)]
     except DaemonNotRunning:
         if not running:
@@ -77,7 +92,7 @@ def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, Docu
         names = ", ".join(_called(each) for _, each in running)
         raise UserError(f"{len(running)} runs are under way: {names}", "name one: coterie watch RUN")
     for number, (_, each) in enumerate(running, 1):
-        say(f"{number}  {_called(each)}, {age(each.get('submitted_at') or each['created_at'])}")
+        say(f"{number}  {_called(each)}, {age(created_at(each))}")
     chosen: int = click.prompt("Which one", type=click.IntRange(1, len(running)), default=1, err=True)
     return running[chosen - 1]
 
@@ -87,12 +102,12 @@ def somebody_sits_here() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _runs(document: Document) -> bool:
+def _runs(document: RunOrExecutionDocument) -> bool:
     return document["status"] in GO_ON
 
 
-def _called(document: Document) -> str:
-    return f"{short_run(document['id' if is_execution(document) else 'run'])} ({document['workflow']})"
+def _called(document: RunOrExecutionDocument) -> str:
+    return f"{short_run(id_of(document))} ({document['workflow']})"
 
 
 def _leave(what: str, run: str) -> int:
@@ -140,7 +155,7 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
     return 0 if ended["status"] == "success" else EXIT_FAILED
 
 
-def _states(follower: RunFollower) -> Iterator[Document]:
+def _states(follower: RunFollower) -> Iterator[RunDocument]:
     seen = 0
     while True:
         seen, run = follower.after(seen, LOOK_S)
@@ -149,9 +164,9 @@ def _states(follower: RunFollower) -> Iterator[Document]:
             return
 
 
-def _print_states(states: Iterable[Document], final_only: bool) -> Document:
+def _print_states(states: Iterable[State], final_only: bool) -> State:
     """Prints every new state, or only the last one, and returns that."""
-    told: Document | None = None
+    told: State | None = None
     for state in states:
         if state != told and (not final_only or state["status"] in RUN_ENDED | ENDED):
             print_json(state)
@@ -159,7 +174,7 @@ def _print_states(states: Iterable[Document], final_only: bool) -> Document:
     return _ended(told)
 
 
-def _run_as_lines(client: Client, follower: RunFollower) -> Document:
+def _run_as_lines(client: Client, follower: RunFollower) -> RunDocument:
     """Prints a line for each transition of a job."""
     told = dict[str, str]()
     names = peer_names(client.members())
@@ -177,10 +192,10 @@ def _run_as_lines(client: Client, follower: RunFollower) -> Document:
     return run
 
 
-def job_line(job: Document, names: dict[str, str]) -> str:
+def job_line(job: JobDocument, names: dict[str, str]) -> str:
     """A job's state in words."""
     placed = job["status"] not in ("waiting", "queued", "skipped") and job["peer"]
-    state = f"{job['status']} on {peer_of(job, names)}" if placed else str(job["status"])
+    state = f"{job['status']} on {peer_of(job, names)}" if placed else job["status"]
     return state_line(state, job["attempt"], ran_for(job) if job["ended_at"] else "", job_note(job))
 
 
@@ -200,7 +215,9 @@ def watch_execution(client: Client, execution: str, as_json: bool, final_only: b
     return 0 if ended["status"] == "completed" else EXIT_FAILED
 
 
-def show_execution(source: ExecutionSource, as_json: bool, final_only: bool, on_ask: OnAsk | None = None) -> Document:
+def show_execution(
+    source: ExecutionSource, as_json: bool, final_only: bool, on_ask: OnAsk | None = None
+) -> ExecutionDocument:
     """Shows an execution until it has ended, and returns how; with `as_json` and `final_only` one document.
 
     `on_ask` is called with each new question, and answers it; without it people are told how to.
@@ -214,7 +231,7 @@ def show_execution(source: ExecutionSource, as_json: bool, final_only: bool, on_
     return _execution_as_lines(source, on_ask)
 
 
-def _states_answered(source: ExecutionSource, on_ask: OnAsk | None) -> Iterator[Document]:
+def _states_answered(source: ExecutionSource, on_ask: OnAsk | None) -> Iterator[ExecutionDocument]:
     asked = set[str]()
     for event, document in source.events():
         if event == "execution":
@@ -224,11 +241,11 @@ def _states_answered(source: ExecutionSource, on_ask: OnAsk | None) -> Iterator[
             yield document
 
 
-def _execution_as_lines(source: ExecutionSource, on_ask: OnAsk | None) -> Document:
+def _execution_as_lines(source: ExecutionSource, on_ask: OnAsk | None) -> ExecutionDocument:
     """Prints a line for each transition of a step."""
     told = dict[str, str]()
     asked = set[str]()
-    last: Document | None = None
+    last: ExecutionDocument | None = None
     for event, document in source.events():
         if event == "step":
             _tell(document, told)
@@ -247,7 +264,7 @@ def _execution_as_lines(source: ExecutionSource, on_ask: OnAsk | None) -> Docume
     return ended
 
 
-def _tell(step: Document, told: dict[str, str]) -> None:
+def _tell(step: ExecutionStepDocument, told: dict[str, str]) -> None:
     line = step_line(step)
     if told.get(step["id"]) != line and not (step["state"] in WAITING and not step["attempt"]):
         told[step["id"]] = line
@@ -263,7 +280,7 @@ def _tell_begun(source: ExecutionSource, told: dict[str, str]) -> None:
         show(f"... and {len(begun) - BEGUN_SHOWN_MAX} more that have begun")
 
 
-def _tell_asked(execution: Document, ask: Document, on_ask: OnAsk | None) -> None:
+def _tell_asked(execution: ExecutionDocument, ask: AskDocument, on_ask: OnAsk | None) -> None:
     if on_ask is not None:
         show(f"{ask['step']}: asks: {asked_for(ask)}")
         on_ask(ask)
@@ -271,7 +288,7 @@ def _tell_asked(execution: Document, ask: Document, on_ask: OnAsk | None) -> Non
     show(f"{ask['step']}: asks: {asked_for(ask)}; answer it: {answer_command(execution, ask)}")
 
 
-def _ended(execution: Document | None) -> Document:
+def _ended(execution: State | None) -> State:
     if execution is None:
         raise StreamEnded("the daemon told nothing of the execution", "see its log, or try again")
     return execution

@@ -1,9 +1,19 @@
 """The calls about executions of the engine (ids that begin with `ex-`)."""
 
+# mypy: no-warn-return-any
+# The return annotations assign a type to the JSON of each route.
+
 from collections.abc import Generator, Mapping
 from typing import Any
 
 from coterie.client.calls.connection import Connection, Document, segment
+from coterie.formats.documents import (
+    ExecutionDocument,
+    ExecutionStepDocument,
+    ExecutionStepsDocument,
+    ExplanationDocument,
+    MetricsDocument,
+)
 
 STEPS_PAGE = 1000
 END_TIMEOUT_S = 120.0  # cancel answers once what runs has ended, TERM and KILL included
@@ -13,24 +23,23 @@ ENDED = frozenset({"completed", "failed", "cancelled"})
 class ExecutionCalls(Connection):
     """Executions are named by id, unique prefix of it, @last, @last-failed, or a workflow's id (its newest)."""
 
-    def execute(self, request: Mapping[str, object]) -> Document:
-        """Submits an execution (coterie.execution/1): document, inputs, key, priority, source."""
+    def execute(self, request: Mapping[str, object]) -> ExecutionDocument:
+        """Submits an execution: document, inputs, key, priority, source."""
         return self._post("/v1/executions", request)
 
-    def executions(self, limit: int, workflow: str | None = None) -> list[Document]:
+    def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionDocument]:
         """The newest first."""
-        found: list[Document] = self._get("/v1/executions", limit=limit, workflow=workflow)["executions"]
-        return found
+        return self._get("/v1/executions", limit=limit, workflow=workflow)["executions"]
 
-    def execution(self, name: str) -> Document:
-        """One execution (coterie.execution/1)."""
+    def execution(self, name: str) -> ExecutionDocument:
+        """One execution."""
         return self._get(_target(name))
 
-    def steps(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> Document:
+    def steps(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> ExecutionStepsDocument:
         """`steps` from position `start` on, and `next`, the position to go on from or None."""
         return self._get(f"{_target(name)}/steps", start=start, limit=limit)
 
-    def all_steps(self, name: str) -> Generator[Document]:
+    def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
         """Every step, page by page."""
         start: int | None = 0
         while start is not None:  # each page begins after the one before
@@ -46,11 +55,11 @@ class ExecutionCalls(Connection):
         """A step's output in chunks, with `follow` until it ends; a silent stretch reconnects where it was."""
         return self._log(f"{_target(name)}/logs/{segment(step)}", attempt, follow, offset)
 
-    def execution_metrics(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> Document:
-        """Durations, waits, retries, parallel efficiency (coterie.execution-metrics/1); `by_step` is a page."""
+    def execution_metrics(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> MetricsDocument:
+        """Durations, waits, retries, parallel efficiency; `by_step` is a page."""
         return self._get(f"{_target(name)}/metrics", start=start, limit=limit)
 
-    def explain(self, name: str, step: str | None = None) -> Document:
+    def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
         """Explains the states of steps: `steps` of step, state, attempt, why, history."""
         return self._get(f"{_target(name)}/explain", step=step)
 
@@ -62,7 +71,7 @@ class ExecutionCalls(Connection):
         """The timeline as a picture, `text` (at most `columns` wide) or `svg`."""
         return self._text(f"{_target(name)}/timeline", format=format, columns=columns)
 
-    def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Document]]:
+    def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """("execution", coterie.execution/1) and ("step", one of its steps) as they change, until it has ended.
 
         The present state comes first. Raises StreamEnded when the daemon goes away, TimeoutError after `within_s`.
@@ -75,7 +84,7 @@ class ExecutionCalls(Connection):
         if status not in ENDED:
             raise self._stopped()
 
-    def command(self, name: str, verb: str, body: Mapping[str, object] | None = None) -> Document:
+    def command(self, name: str, verb: str, body: Mapping[str, object] | None = None) -> ExecutionDocument:
         """cancel, pause, resume, retry, rerun, skip, signal or answer; gives the execution (rerun: the new one)."""
         return self._post(f"{_target(name)}/{verb}", body or {}, END_TIMEOUT_S)
 

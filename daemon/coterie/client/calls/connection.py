@@ -17,7 +17,7 @@ from coterie.system.locations import SYSTEM_SOCKET, SYSTEM_UNITS, UNIT_NAME
 from coterie_protocols.errors import TryLater, UserError
 
 Document = dict[str, Any]
-"""A JSON object as the daemon sent it; `schema` names its shape."""
+"""A JSON object of any shape. The responses that clients read have types in `coterie.formats.documents`."""
 
 REQUEST_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10
@@ -86,10 +86,10 @@ class Connection:
         """Gets what the daemon warns its user of, with each answer."""
         self._tried = tried or (path,)
 
-    def _get(self, target: str, **query: object) -> Document:
+    def _get(self, target: str, **query: object) -> Any:
         return self._call("GET", with_query(target, query))
 
-    def _post(self, target: str, document: Mapping[str, object], timeout_s: float = REQUEST_TIMEOUT_S) -> Document:
+    def _post(self, target: str, document: Mapping[str, object], timeout_s: float = REQUEST_TIMEOUT_S) -> Any:
         body = json.dumps(document).encode()
         return self._call("POST", target, body, {"Content-Type": "application/json"}, timeout_s)
 
@@ -152,7 +152,7 @@ class Connection:
         body: Any = None,
         headers: Mapping[str, str] | None = None,
         timeout_s: float = REQUEST_TIMEOUT_S,
-    ) -> Document:
+    ) -> Any:
         with self._answered(method, target, body, headers, timeout_s) as response:
             return _document(response)
 

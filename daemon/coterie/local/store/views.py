@@ -36,7 +36,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     stored, document = load_run(run.folder), describe_unreadable_run(run)
     modified_at = document["submitted_at"]
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_under_way() else "cancelled")
-    jobs = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
+    jobs: dict[str, KeptJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
     return {
         **document,
         "status": status,

@@ -1,0 +1,158 @@
+"""The document of `coterie top`, and the rows that its printed and live forms share."""
+
+from collections.abc import Iterable
+from typing import Literal, TypedDict
+
+from coterie.cli.render.execution_table import steps_done
+from coterie.cli.render.formatting import age, count, peer_names, ran_for, short_run
+from coterie.cli.workflow.targets import executions_of
+from coterie.client.calls.client import Client
+from coterie.formats.documents import ExecutionDocument, JobDocument, MemberDocument, RunDocument
+
+GOING_ON = frozenset({"queued", "running"})
+RUNS_MAX = 1000
+"""The number of newest runs that are looked at."""
+EXECUTIONS_MAX = 100
+PRESENT = frozenset({"self", "alive"})
+
+
+class TopMachineDocument(TypedDict):
+    """A member, with the number of jobs that it is running."""
+
+    peer: str
+    state: str
+    connected: bool
+    slots: int
+    free: int
+    labels: list[str]
+    draining: bool
+    name: str
+    running: int
+
+
+class TopJobDocument(TypedDict):
+    """A running or queued job. `asks` is true while it waits for approval."""
+
+    run: str
+    workflow: str
+    job: str
+    status: str
+    peer: str | None
+    attempt: int
+    started_at: str | None
+    ended_at: str | None
+    step: str | None
+    reason: str
+    machine: str
+    submitted_at: str
+    priority: float | None
+    asks: bool
+
+
+class TopDocument(TypedDict):
+    """The output of `coterie top --json`."""
+
+    schema: Literal["coterie.top/1"]
+    coterie: str
+    slots: int
+    free: int
+    machines: list[TopMachineDocument]
+    running: list[TopJobDocument]
+    queue: list[TopJobDocument]
+    waiting: int
+    executions: list[ExecutionDocument]
+
+
+def overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
+    """The coterie as it is now (coterie.top/1). `runs` are those that may go on; their jobs are told one by one.
+
+    In `queue` is what could begin at once, what comes next first, and what waits for an approval. Jobs that wait for
+    other jobs are counted in `waiting`.
+    """
+    members = client.members()
+    names = peer_names(members)
+    jobs = [_job(run, job, names) for run in runs if run["status"] in GOING_ON for job in run["jobs"]]
+    running = [job for job in jobs if job["status"] == "running"]
+    queue = [job for job in jobs if job["status"] == "queued" or job["asks"]]
+    busy = [job["peer"] for job in running]
+    machines = [_machine(member, names, busy.count(member["peer"])) for member in members["members"]]
+    present = [machine for machine in machines if machine["state"] in PRESENT]
+    return {
+        "schema": "coterie.top/1",
+        "coterie": client.status()["coterie_name"],
+        "slots": sum(machine["slots"] for machine in present),
+        "free": sum(machine["free"] for machine in present),
+        "machines": machines,
+        "running": sorted(running, key=lambda job: str(job["started_at"])),
+        "queue": sorted(queue, key=lambda job: (-(job["priority"] or 0.0), job["submitted_at"])),
+        "waiting": sum(job["status"] == "waiting" and not job["asks"] for job in jobs),
+        "executions": [each for each in executions_of(client, EXECUTIONS_MAX) if each["status"] == "running"],
+    }
+
+
+def _machine(member: MemberDocument, names: dict[str, str], running: int) -> TopMachineDocument:
+    return {
+        "peer": member["peer"],
+        "state": member["state"],
+        "connected": member["connected"],
+        "slots": member["slots"],
+        "free": member["free"],
+        "labels": member["labels"],
+        "draining": member.get("draining", False),
+        "name": names[member["peer"]],
+        "running": running,
+    }
+
+
+def _job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> TopJobDocument:
+    return {
+        "run": run["run"],
+        "workflow": run["workflow"],
+        "job": job["id"],
+        "status": job["status"],
+        "peer": job["peer"],
+        "attempt": job["attempt"],
+        "started_at": job["started_at"],
+        "ended_at": job["ended_at"],
+        "step": job["step"],
+        "reason": job["reason"],
+        "machine": names.get(job["peer"] or "", ""),
+        "submitted_at": run["submitted_at"],
+        "priority": job.get("priority_now"),
+        "asks": bool(job.get("approvers")),
+    }
+
+
+def headline(picture: TopDocument) -> str:
+    """The first line: machines, slots and jobs in numbers."""
+    machines = picture["machines"]
+    here = sum(machine["state"] in PRESENT for machine in machines)
+    gone = f" ({here} here)" if here < len(machines) else ""
+    told = [
+        f"{count(len(machines), 'machine')}{gone}",
+        f"{picture['free']:,} of {count(picture['slots'], 'slot')} free",
+        f"{len(picture['running']):,} running",
+        f"{len(picture['queue']):,} queued",
+        *([f"{picture['waiting']:,} waiting for other jobs"] if picture["waiting"] else []),
+    ]
+    return ", ".join(told)
+
+
+def running_rows(picture: TopDocument) -> list[list[str]]:
+    """The jobs that run, and the executions of this machine, by RUNNING_HEADINGS."""
+    jobs = [
+        [job["workflow"], job["job"], short_run(job["run"]), job["machine"], ran_for(job), job["step"] or ""]
+        for job in picture["running"]
+    ]
+    return jobs + [
+        [each["workflow"], "", short_run(each["id"]), "here", ran_for(each), steps_done(each["counts"])]
+        for each in picture["executions"]
+    ]
+
+
+def queue_rows(picture: TopDocument) -> list[list[str]]:
+    """The jobs that wait, by QUEUE_HEADINGS."""
+    return [
+        [job["workflow"], job["job"], short_run(job["run"]), age(job["submitted_at"]), job["reason"]]
+        for job in picture["queue"]
+    ]

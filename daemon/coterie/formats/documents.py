@@ -1,0 +1,773 @@
+"""The types of the JSON documents that clients read from the daemon.
+
+Do not edit: tests/support/generate_documents.py generates this file from the view dataclasses, which describe the
+fields. At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
+A `NotRequired` key has a default in its view, and an older daemon may omit it.
+"""
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+
+class DashboardDocument(TypedDict):
+    address: str
+    url: str
+    valid_s: float
+    schema: Literal["coterie.dashboard/1"]
+
+
+class ServedJobDocument(TypedDict):
+    at: str
+    run: str
+    job: str
+    attempt: int
+    owners: list[str]
+    workflow: str
+    event: str
+    repository: str
+    ref: str
+    secrets: list[str]
+
+
+class ServedJobsDocument(TypedDict):
+    kept_since: str
+    jobs: list[ServedJobDocument]
+    schema: Literal["coterie.served-jobs/1"]
+
+
+class TroubleDocument(TypedDict):
+    what: str
+    fix: str
+
+
+class VerdictDocument(TypedDict):
+    reach: Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
+    how: str
+    troubles: list[TroubleDocument]
+
+
+class OwnAddressDocument(TypedDict):
+    address: str
+    source: Literal["configured", "mapped", "observed", "listened", "relayed"]
+    detail: NotRequired[str]
+
+
+class ConnectionsReportDocument(TypedDict):
+    members: list[str]
+    strangers: int
+    other_keys: NotRequired[int]
+
+
+class PublicIpReportDocument(TypedDict):
+    ipv4: str | None
+    ipv6: str | None
+    age_s: float | None
+    reason: str
+
+
+class MappingReportDocument(TypedDict):
+    gateway: str | None
+    protocol: Literal["PCP", "NAT-PMP", "UPnP"] | None
+    external: str | None
+    ends_in_s: float | None
+    reason: str
+
+
+class NatReportDocument(TypedDict):
+    reachable: Literal["unknown", "yes", "no"]
+    nat: Literal["unknown", "open", "cone", "symmetric"]
+    asked: int
+    observed: list[str]
+
+
+class RelayReportDocument(TypedDict):
+    relays: list[str]
+    peers: list[str]
+    serving: int | None
+    reason: NotRequired[str]
+
+
+class DhtReportDocument(TypedDict):
+    mode: Literal["client"]
+    peers: int
+    provided_age_s: float | None
+    found: int
+
+
+class BootstrapReportDocument(TypedDict):
+    state: Literal["idle", "running", "waiting"]
+    last: str
+    last_age_s: float | None
+    next_in_s: float | None
+
+
+class NetworkReportDocument(TypedDict):
+    addresses: list[OwnAddressDocument]
+    connections: ConnectionsReportDocument
+    public_ip: PublicIpReportDocument | None
+    mapping: MappingReportDocument | None
+    nat: NatReportDocument | None
+    relay: RelayReportDocument | None
+    dht: DhtReportDocument | None
+    bootstrap: BootstrapReportDocument | None
+
+
+class NetworkDocument(TypedDict):
+    verdict: VerdictDocument
+    report: NetworkReportDocument
+    others: int
+    schema: Literal["coterie.network/1"]
+
+
+class TryDocument(TypedDict):
+    at: str
+    method: str
+    peer: str | None
+    address: str | None
+    outcome: Literal["connected", "failed", "timeout", "outrun", "found nobody"]
+    reason: str
+    duration_s: float
+
+
+class TriesDocument(TypedDict):
+    tries: list[TryDocument]
+    schema: Literal["coterie.bootstrap/1"]
+
+
+class BlobDocument(TypedDict):
+    cid: str
+    size_bytes: int
+    schema: Literal["coterie.blob/1"]
+
+
+class ReadableSecretDocument(TypedDict):
+    name: str
+    environment: str
+    of: list[str]
+
+
+class RemovalDocument(TypedDict):
+    peer: str
+    name: str
+    secrets: list[ReadableSecretDocument]
+    unnamed: NotRequired[int]
+    unaware: NotRequired[list[str]]
+    schema: Literal["coterie.removal/1"]
+
+
+class ReplacementDocument(TypedDict):
+    token: str
+    expires_at: str
+    removal: RemovalDocument
+    schema: Literal["coterie.replacement/1"]
+
+
+class RolesDocument(TypedDict):
+    peer: str
+    name: str
+    roles: list[str]
+    invites: bool
+    unaware: NotRequired[list[str]]
+    schema: Literal["coterie.roles/1"]
+
+
+class HeirDocument(TypedDict):
+    peer: str
+    name: str
+    schema: Literal["coterie.heir/1"]
+
+
+class HeldTaskDocument(TypedDict):
+    run: str
+    workflow: str
+    task: str
+
+
+class DrainDocument(TypedDict):
+    peer: str
+    name: str
+    draining: bool
+    running: list[HeldTaskDocument]
+    schema: Literal["coterie.drain/1"]
+
+
+class RecoveryDocument(TypedDict):
+    token: str
+    schema: Literal["coterie.recovery/1"]
+
+
+class TaskDocument(TypedDict):
+    task: str
+    name: str
+    status: Literal["queued", "running", "success", "failure", "cancelled"]
+    tags: list[str]
+    priority: float
+    submitter: str
+    submitted_at: str
+    ended_at: str | None
+    worker: str | None
+    worker_name: str | None
+    attempt: int
+    reason: str
+    key: NotRequired[str]
+    setback: NotRequired[str]
+    priority_now: NotRequired[float | None]
+    input: NotRequired[Any]
+    output: NotRequired[Any]
+    schema: Literal["coterie.task/1"]
+
+
+class TasksDocument(TypedDict):
+    tasks: list[TaskDocument]
+    schema: Literal["coterie.tasks/1"]
+
+
+class LimitDocument(TypedDict):
+    name: str
+    limit: int
+    remaining: int
+    resets_at: str | None
+
+
+class OwnerDocument(TypedDict):
+    owner: str
+    member: str
+    is_here: bool
+    repositories: int
+    looked_at: str | None
+    next_at: str | None
+    problem: str
+    limits: list[LimitDocument]
+
+
+class DueDocument(TypedDict):
+    workflow: str
+    cron: str
+    timezone: str
+    next_at: str | None
+
+
+class LookedAfterDocument(TypedDict):
+    repository: str
+    default_branch: str
+    looked_at: str | None
+    problem: str
+    schedules: list[DueDocument]
+
+
+class WebhookDocument(TypedDict):
+    address: str
+    taken: int
+    refused: int
+    last_at: str | None
+    problem: str
+
+
+class RunnerQueueDocument(TypedDict):
+    place: str
+    label: str
+    listener: str
+    is_here: NotRequired[bool]
+    silent_s: NotRequired[float | None]
+    jobs: NotRequired[int | None]
+    capacity: NotRequired[int | None]
+    waiting: NotRequired[int | None]
+    running: NotRequired[int | None]
+    problem: NotRequired[str]
+    is_unread: NotRequired[bool]
+
+
+class DiscoveryDocument(TypedDict):
+    interval_s: float
+    allow: list[str]
+    owners: list[OwnerDocument]
+    repositories: list[LookedAfterDocument]
+    webhook: WebhookDocument | None
+    unreported: NotRequired[dict[str, str]]
+    runner_queues: NotRequired[list[RunnerQueueDocument]]
+    schema: Literal["coterie.github/1"]
+
+
+class ScheduleDocument(TypedDict):
+    cron: str
+    timezone: str
+    next_at: str | None
+
+
+class RegistrationDocument(TypedDict):
+    name: str
+    events: list[str]
+    schedules: list[ScheduleDocument]
+    missed: Literal["skip", "latest", "all"]
+    overlap: Literal["allow", "skip", "cancel"]
+    registered_by: str
+    registered_at: str
+    last_run: str | None
+    last_status: str | None
+    last_at: str | None
+    schema: Literal["coterie.registration/1"]
+
+
+class RegistrationsDocument(TypedDict):
+    registrations: list[RegistrationDocument]
+    schema: Literal["coterie.registrations/1"]
+
+
+class OutcomeDocument(TypedDict):
+    workflow: str
+    run: str | None
+    reason: str
+
+
+class OutcomesDocument(TypedDict):
+    outcomes: list[OutcomeDocument]
+    schema: Literal["coterie.trigger/1"]
+
+
+class RepositoryDocument(TypedDict):
+    directory: str
+    repository: str
+    branches: list[str]
+    default_branch: str
+    refs: int
+    looked_at: str | None
+    problem: str
+    bound_names: NotRequired[list[str]]
+    schema: Literal["coterie.repository/1"]
+
+
+class RepositoriesDocument(TypedDict):
+    repositories: list[RepositoryDocument]
+    schema: Literal["coterie.repositories/1"]
+
+
+class ObstacleDocument(TypedDict):
+    why: str
+    peers: list[str]
+    count: int
+
+
+class JobDocument(TypedDict):
+    id: str
+    job: str
+    status: Literal["waiting", "queued", "running", "success", "failure", "cancelled", "skipped"]
+    peer: str | None
+    attempt: int
+    started_at: str | None
+    ended_at: str | None
+    needs: list[str]
+    labels: list[str]
+    step: str | None
+    reason: str
+    log: str | None
+    outputs: dict[str, str]
+    kept_from: NotRequired[str | None]
+    refused_by: NotRequired[list[ObstacleDocument]]
+    approvers: NotRequired[list[str]]
+    approval: NotRequired[str]
+    priority_now: NotRequired[float | None]
+
+
+class RunDocument(TypedDict):
+    run: str
+    status: Literal["queued", "running", "success", "failure", "cancelled"]
+    workflow: str
+    event: str
+    submitter: str
+    priority: float
+    placement: str
+    submitted_at: str
+    ended_at: str | None
+    jobs: list[JobDocument]
+    occasion: NotRequired[str | None]
+    rerun_of: NotRequired[str | None]
+    run_attempt: NotRequired[int]
+    limits: NotRequired[dict[str, str]]
+    schema: Literal["coterie.run/1"]
+
+
+class RunsDocument(TypedDict):
+    runs: list[RunDocument]
+    schema: Literal["coterie.runs/1"]
+
+
+class AnnotationDocument(TypedDict):
+    level: Literal["error", "warning", "notice"]
+    message: str
+    title: NotRequired[str]
+    file: NotRequired[str]
+    line: NotRequired[int | None]
+    end_line: NotRequired[int | None]
+    column: NotRequired[int | None]
+    end_column: NotRequired[int | None]
+
+
+class StepDocument(TypedDict):
+    number: int
+    name: str
+    outcome: Literal["success", "failure", "cancelled", "skipped"]
+    conclusion: Literal["success", "failure", "cancelled", "skipped"]
+    started_at: str
+    ended_at: str
+    reason: str
+    annotations: list[AnnotationDocument]
+    summary: str | None
+
+
+class JobStepsDocument(TypedDict):
+    id: str
+    steps: list[StepDocument]
+    missing: str
+
+
+class RunStepsDocument(TypedDict):
+    jobs: list[JobStepsDocument]
+    schema: Literal["coterie.run-steps/1"]
+
+
+class ArtifactDocument(TypedDict):
+    name: str
+    id: int
+    size_bytes: int
+    blob: str
+
+
+class ArtifactsDocument(TypedDict):
+    artifacts: list[ArtifactDocument]
+    schema: Literal["coterie.artifacts/1"]
+
+
+class MemberDocument(TypedDict):
+    peer: str
+    name: str
+    roles: list[str]
+    labels: list[str]
+    slots: int
+    free: int
+    state: Literal["self", "alive", "suspect", "gone", "unknown"]
+    connected: bool
+    seen_s: float | None
+    addresses: list[str]
+    reached_at: NotRequired[str | None]
+    ahead_s: NotRequired[float | None]
+    draining: NotRequired[bool]
+
+
+class SharedInvitationDocument(TypedDict):
+    uses: int
+    members: list[str]
+
+
+class FormerMemberDocument(TypedDict):
+    peer: str
+    name: str
+    by: str
+    at: str
+    reason: str
+
+
+class MembersDocument(TypedDict):
+    members: list[MemberDocument]
+    shared_invitations: NotRequired[list[SharedInvitationDocument]]
+    former: NotRequired[list[FormerMemberDocument]]
+    schema: Literal["coterie.members/1"]
+
+
+class ClockDocument(TypedDict):
+    coterie: str
+    heads: list[str]
+    frontier: dict[str, list[Any]]
+    digest: str
+    events: int
+    pending: int
+    bytes: NotRequired[int]
+    forgotten_until: NotRequired[str | None]
+    held_up_by: NotRequired[str | None]
+    is_excerpt: NotRequired[bool]
+    schema: Literal["coterie.clock/1"]
+
+
+class IsolationDocument(TypedDict):
+    level: Literal["bwrap", "landlock", "host", "none"]
+    meaning: str
+    refused: dict[str, str]
+    problem: str
+    remedy: str
+
+
+class KeptDocument(TypedDict):
+    peer: str
+    name: str
+    size_bytes: int
+
+
+class StatusDocument(TypedDict):
+    peer: str
+    name: str
+    coterie: str
+    coterie_name: str
+    version: str
+    pid: int
+    uptime_s: float
+    roles: list[str]
+    labels: list[str]
+    slots: int
+    free: int
+    addresses: list[str]
+    members: int
+    connected: int
+    events: int
+    digest: str
+    runs: dict[str, int]
+    running: list[str]
+    data_dir: str
+    isolation: NotRequired[IsolationDocument | None]
+    approvals: NotRequired[list[str]]
+    kept_for: NotRequired[list[KeptDocument]]
+    kept_bytes_max: NotRequired[int]
+    found_bytes: NotRequired[int]
+    tasks: NotRequired[dict[str, int]]
+    workers: NotRequired[int]
+    duties: NotRequired[list[str]]
+    dashboard: NotRequired[str]
+    draining: NotRequired[bool]
+    twin: NotRequired[str]
+    outdated: NotRequired[list[str]]
+    old_runs: NotRequired[str]
+    is_excerpt: NotRequired[bool]
+    schema: Literal["coterie.status/1"]
+
+
+class VerifyDocument(TypedDict):
+    events: int
+    live_digest: str
+    rebuilt_digest: str
+    problems: list[str]
+    schema: Literal["coterie.verify/1"]
+
+
+class InviteDocument(TypedDict):
+    token: str
+    roles: list[str]
+    labels: list[str]
+    uses: int
+    expires_at: str
+    long_token: NotRequired[str]
+    schema: Literal["coterie.invite/1"]
+
+
+class ValueDocument(TypedDict):
+    name: str
+    environment: str
+    updated_at: str
+    value: str | None
+    repository: NotRequired[str]
+
+
+class ValuesDocument(TypedDict):
+    values: list[ValueDocument]
+    schema: Literal["coterie.values/1"]
+
+
+class EnvironmentDocument(TypedDict):
+    name: str
+    repository: str
+    branches: list[str]
+    tags: list[str]
+    approvers: list[str]
+    schema: Literal["coterie.environment/1"]
+
+
+class EnvironmentsDocument(TypedDict):
+    environments: list[EnvironmentDocument]
+    schema: Literal["coterie.environments/1"]
+
+
+class AskDocument(TypedDict):
+    step: str
+    form: dict[str, Any]
+    deadline_at: str | None
+
+
+class ExecutionDocument(TypedDict):
+    id: str
+    workflow: str
+    name: str
+    status: Literal["pending", "running", "paused", "completed", "failed", "cancelled"]
+    counts: dict[str, int]
+    running: list[str]
+    created_at: str
+    started_at: str | None
+    ended_at: str | None
+    reason: str
+    inputs: dict[str, Any]
+    outputs: dict[str, Any]
+    plan_hash: str
+    origin: str | None
+    key: str | None
+    submitter: str
+    priority: float
+    asks: list[AskDocument]
+    code_changed: list[str]
+    schema: Literal["coterie.execution/1"]
+
+
+class ExecutionStepDocument(TypedDict):
+    id: str
+    position: int
+    name: str
+    type: str
+    state: Literal["pending", "ready", "running", "completed", "failed", "skipped", "cancelled"]
+    attempt: int
+    ready_at: str | None
+    started_at: str | None
+    ended_at: str | None
+    due_at: str | None
+    reason: str
+    needs: list[str]
+
+
+class ExecutionStepsDocument(TypedDict):
+    steps: list[ExecutionStepDocument]
+    next: int | None
+    schema: Literal["coterie.execution-steps/1"]
+
+
+class ExplainedStepDocument(TypedDict):
+    step: str
+    state: Literal["pending", "ready", "running", "completed", "failed", "skipped", "cancelled"]
+    attempt: int
+    why: str
+    history: list[dict[str, Any]]
+
+
+class ExplanationDocument(TypedDict):
+    execution: str
+    status: Literal["pending", "running", "paused", "completed", "failed", "cancelled"]
+    reason: str
+    steps: list[ExplainedStepDocument]
+    schema: Literal["coterie.execution-explanation/1"]
+
+
+class CriticalStepDocument(TypedDict):
+    step: str
+    queue_wait_s: float
+    duration_s: float
+
+
+class StepMetricsDocument(TypedDict):
+    step: str
+    items: int
+    duration_p50_s: float | None
+    duration_max_s: float | None
+    queue_wait_p50_s: float | None
+    queue_wait_max_s: float | None
+    retries: int
+
+
+class MetricsDocument(TypedDict):
+    execution: str
+    status: Literal["pending", "running", "paused", "completed", "failed", "cancelled"]
+    steps: int
+    retries: int
+    lost: int
+    work_s: float
+    wall_s: float
+    queue_wait_s: float
+    queue_wait_max_s: float
+    parallel_efficiency: float | None
+    critical_path: list[CriticalStepDocument]
+    critical_path_s: float
+    by_step: list[StepMetricsDocument]
+    next: int | None
+    schema: Literal["coterie.execution-metrics/1"]
+
+
+class CheckDocument(TypedDict):
+    name: str
+    level: Literal["ok", "warn", "fail"]
+    value: str
+    fix: NotRequired[str]
+
+
+class ChecksDocument(TypedDict):
+    checks: list[CheckDocument]
+    schema: Literal["coterie.checks/1"]
+
+
+class TargetDocument(TypedDict):
+    target: str
+    member: str
+    is_here: bool
+    told_at: str | None
+    problem: str
+    hint: str
+
+
+class PingDocument(TypedDict):
+    about: str
+    target: str
+    pinged_at: str | None
+    problem: str
+    hint: str
+
+
+class NotificationsDocument(TypedDict):
+    targets: list[TargetDocument]
+    pings: NotRequired[list[PingDocument]]
+    schema: Literal["coterie.notifications/1"]
+
+
+class AnswerDocument(TypedDict):
+    target: str
+    answer: str
+    problem: str
+    hint: str
+
+
+class NotificationTestDocument(TypedDict):
+    answers: list[AnswerDocument]
+    schema: Literal["coterie.notification-test/1"]
+
+
+class PartDocument(TypedDict):
+    name: str
+    bytes: int
+    bound: str
+    files: NotRequired[int | None]
+
+
+class WorkflowSizeDocument(TypedDict):
+    workflow: str
+    bytes: int
+
+
+class DiskDocument(TypedDict):
+    data_dir: str
+    free_bytes: int
+    days: float | None
+    bytes_max: int | None
+    parts: list[PartDocument]
+    workflows: list[WorkflowSizeDocument]
+    kept_runs: list[str]
+    found_bytes: int
+    schema: Literal["coterie.disk/1"]
+
+
+class GoneDocument(TypedDict):
+    files: int
+    bytes: int
+    why: str
+
+
+class FreedDocument(TypedDict):
+    gone: list[GoneDocument]
+    schema: Literal["coterie.disk-freed/1"]
+
+
+class KeptRunDocument(TypedDict):
+    run: str
+    kept: bool
+    schema: Literal["coterie.kept-run/1"]
+
+
+RunOrExecutionDocument = RunDocument | ExecutionDocument
