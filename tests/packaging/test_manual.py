@@ -73,7 +73,7 @@ def test_each_promise_of_the_security_page_has_its_test():
 
 def test_files_and_folders_that_the_manual_names_exist():
     """Pages begin a path at the root or at any folder on the way, such as `app.py` in the row of `app/`."""
-    tops = ("config", "daemon", "docs", "protocols", "tests")
+    tops = ("config", "daemon", "docs", "protocols", "systemd", "tests")
     paths = [path.relative_to(ROOT).parts for top in tops for path in (ROOT / top, *(ROOT / top).rglob("*"))]
     known = {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}
     a_path = re.compile(rf"`((?:\w+/)*\w+\.py|(?:\w+/)+|(?:{'|'.join(tops)})/[\w./-]+)`")

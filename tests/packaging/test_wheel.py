@@ -2,6 +2,7 @@
 
 import ast
 import sys
+import tarfile
 import tomllib
 import zipfile
 from importlib import metadata
@@ -9,9 +10,12 @@ from itertools import chain
 from pathlib import Path
 
 import pytest
+from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+
+from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
@@ -26,15 +30,19 @@ PART_OF = {
 """Packages that another documents as its own foundation, and pins; or with which another shares its folder."""
 READ_AS_DATA = {"pip", "tzdata"}
 """Packages that no import names: `setup-python` copies the one, zoneinfo finds the other."""
-FOR_TYPES = {"_typeshed"}
+FOR_TYPES = {"_typeshed", "typing_extensions"}
 """Known to type checkers alone."""
 
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
-    """The wheel as hatchling builds it."""
+    """Build the wheel from the sdist, so that a file missing from either one is detected."""
     directory = tmp_path_factory.mktemp("wheel")
-    (built,) = WheelBuilder(str(ROOT)).build(directory=str(directory), versions=["standard"])
+    (sdist,) = SdistBuilder(str(ROOT)).build(directory=str(directory), versions=["standard"])
+    with tarfile.open(sdist) as archive:
+        archive.extractall(directory / "source", filter="data")
+    (source,) = (directory / "source").iterdir()
+    (built,) = WheelBuilder(str(source)).build(directory=str(directory), versions=["standard"])
     return zipfile.ZipFile(built)
 
 
@@ -45,7 +53,7 @@ def test_the_wheel_holds_the_two_packages_whole(wheel: zipfile.ZipFile) -> None:
     shipped = {name for name in wheel.namelist() if name.split("/")[0] in SOURCES}
     on_disk = {
         f"{package}/{path.relative_to(source).as_posix()}"
-        for package, source in SOURCES.items()
+        for package, source in (*SOURCES.items(), (PACKAGED_UNITS_DIR, ROOT / "systemd"))
         for path in source.rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }

@@ -12,6 +12,7 @@ from coterie.admin.install import place as place_module
 from coterie.admin.install.install import InstallOptions, uninstall
 from coterie.admin.install.place import ACCOUNT, ServicePlace, own_place
 from coterie.admin.install.systemd import next_steps, report_on
+from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR
 from coterie.app.data_directory import instance_lock
 from coterie.app.founding import IDENTITY_FILE, found
 from coterie.network.identity_file import load_identity
@@ -184,6 +185,7 @@ def test_the_copy_of_a_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert program.link_program(home / "bin" / "coterie", link)
     told = subprocess.run([link, "--version"], capture_output=True, text=True, check=True, cwd="/")
     assert told.stdout == f"coterie {distribution('coterie').version}\n"
+    assert list(home.glob(f"lib/*/site-packages/{PACKAGED_UNITS_DIR}/user/coterie.service"))
     assert not program.copy_program(home)
     assert not program.link_program(home / "bin" / "coterie", link)
     assert program.remove_program(home, link)

@@ -1,11 +1,11 @@
 """Installs the service, step by step, and removes it; a step does nothing where its result is there already."""
 
 import os
+import re
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +24,7 @@ from coterie.admin.install.place import (
     remove_account,
 )
 from coterie.admin.install.systemd import Systemd
+from coterie.admin.install.unit_files import find_units_dir
 from coterie.app.data_directory import instance_lock
 from coterie.app.founding import FOUNDING_FILE, Founding
 from coterie.settings.settings_file import read_settings_file
@@ -43,6 +44,7 @@ _GROUP_SETTING: Final = f"""
 # Members of this group may use the daemon: sudo usermod -aG {ACCOUNT} NAME
 socket_group: {ACCOUNT}
 """
+_EXEC_START: Final = re.compile(r"^ExecStart=\S+", re.MULTILINE)
 _CLOCK_ERROR_S: Final = 1.0
 """The error of the start of a process in /proc."""
 
@@ -74,7 +76,7 @@ def install(place: ServicePlace, options: InstallOptions, tell: Tell) -> Foundin
             pass  # or a daemon runs there that somebody started by hand: it has to be stopped first
     command = _program(place, tell)
     if place.account is not None:
-        if make_account(place.data_dir):
+        if make_account():
             tell(f"made the user and the group {place.account}")
         make_home(place.data_dir)
     _write_settings(place, tell)
@@ -127,9 +129,9 @@ def _write_settings(place: ServicePlace, tell: Tell) -> None:
 
 
 def _write_units(place: ServicePlace, command: Path, containers: bool | None, tell: Tell) -> None:
-    kind = "machine" if place.account else "user"
-    units = files("coterie.admin.install") / "units"
-    text = (units / f"{kind}.service").read_text(encoding="utf-8").replace("@PROGRAM@", _quoted(command))
+    units = find_units_dir()
+    source = (units if place.account else units / "user") / UNIT_NAME
+    text = _EXEC_START.sub(lambda _: f"ExecStart={_quoted(command)}", source.read_text(encoding="utf-8"))
     _write_unit(place.unit, text, tell)
     if containers and place.account:
         if give_subordinates():

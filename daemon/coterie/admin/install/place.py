@@ -12,6 +12,7 @@ from typing import Final
 
 import psutil
 
+from coterie.admin.install.unit_files import find_units_dir
 from coterie.system.locations import (
     SYSTEM_CONFIG,
     SYSTEM_DATA_DIR,
@@ -65,18 +66,17 @@ def data_dir_in(settings: Path) -> Path | None:
 
 
 SUBORDINATE_FILES: Final = (Path("/etc/subuid"), Path("/etc/subgid"))
-_SYSUSERS: Final = 'u {name} - "Coterie daemon" {home} /usr/sbin/nologin'
 _END_S_MAX: Final = 5.0
 _SUBORDINATES: Final = 65_536
 """As many ids as an image may have owners of files."""
 _SUBORDINATES_FROM: Final = 100_000
 
 
-def make_account(home: Path) -> bool:
+def make_account() -> bool:
     """Makes the user and the group; False where both are there."""
     if _is_known(pwd.getpwnam) and _is_known(grp.getgrnam):
         return False
-    _run(["systemd-sysusers", "--inline", _SYSUSERS.format(name=ACCOUNT, home=home)])
+    _run(["systemd-sysusers", str(find_units_dir() / "coterie.sysusers.conf")])
     return True
 
 

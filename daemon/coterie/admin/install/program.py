@@ -16,6 +16,7 @@ from typing import Final
 
 import coterie
 import coterie_protocols
+from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR, find_units_dir
 from coterie_protocols.errors import NotFound, UserError
 
 HOME: Final = Path("/opt/coterie")
@@ -142,6 +143,8 @@ def _files() -> Iterator[tuple[Path, Path]]:
     for module in (coterie, coterie_protocols):
         folder = Path(module.__path__[0])
         yield from ((each.relative_to(folder.parent), each) for each in folder.rglob("*") if each.is_file())
+    units = find_units_dir()  # outside the package in an editable installation
+    yield from ((PACKAGED_UNITS_DIR / each.relative_to(units), each) for each in units.rglob("*") if each.is_file())
     for package in _needed():
         for file in package.files or ():
             path, place = Path(str(package.locate_file(file))), Path(file)
