@@ -3,11 +3,12 @@ repositories. Checks with annotations are written with such tokens alone."""
 
 import base64
 import json
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import httpx
 
@@ -17,20 +18,27 @@ from coterie.forge.hosts import Host
 from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 
+if TYPE_CHECKING:  # cryptography is slow to import, so it is loaded only if an App is configured
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+
 WORD_S: Final = 540
 """GitHub takes ten minutes at most, and looks at its own clock."""
 CLOCK_AHEAD_S: Final = 60
 RENEWED_S: Final = 300
 """Tokens are renewed that long before they end."""
 SOURCE: Final = "the GitHub App"
+_KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
+_PEM_BLOCK: Final = re.compile(
+    rb"-----BEGIN (?P<label>[A-Z ]*KEY)-----(?P<body>.*?)-----END (?P=label)-----", re.DOTALL
+)
 
 
 @dataclass(slots=True)
 class AppKey:
-    """The App `id`, with its private key in PEM. `now_ms` is Unix time."""
+    """The App `id`, with its private key. `now_ms` is Unix time."""
 
     id: str
-    key: str = field(repr=False)
+    key: "RSAPrivateKey" = field(repr=False)
     now_ms: Callable[[], int]
     _tokens: dict[str, tuple[float, Token]] = field(default_factory=dict[str, tuple[float, Token]], repr=False)
 
@@ -46,29 +54,49 @@ class AppKey:
 
     def _word(self) -> str:
         """The JSON web token by which GitHub knows the App."""
-        from Crypto.Hash import SHA256  # imported where an App is set: it takes a while
-        from Crypto.PublicKey import RSA
-        from Crypto.Signature import pkcs1_15
+        from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
+        from cryptography.hazmat.primitives.hashes import SHA256
 
         now = self.now_ms() // 1000
         claims = {"iat": now - CLOCK_AHEAD_S, "exp": now + WORD_S, "iss": self.id}
         signed = ".".join(_encoded(json.dumps(each).encode()) for each in ({"alg": "RS256", "typ": "JWT"}, claims))
-        return f"{signed}.{_encoded(pkcs1_15.new(RSA.import_key(self.key)).sign(SHA256.new(signed.encode())))}"
+        return f"{signed}.{_encoded(self.key.sign(signed.encode(), PKCS1v15(), SHA256()))}"
 
 
 def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
-    """The key in the file that GitHub offered for download. Raises UserError."""
-    from Crypto.PublicKey import RSA
+    """Load the App's RSA private key from a PKCS#1, PKCS#8 or OpenSSH file. Raises UserError."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
     try:
-        text = path.read_text(encoding="ascii")
-        if RSA.import_key(text).has_private():
-            return AppKey(id_, text, now_ms)
+        key = _parse_private_key(path.read_bytes())
     except OSError as error:
-        raise UserError(f"{path} cannot be read: {error.strerror}", "check `github.app_key`") from None
-    except (ValueError, IndexError, TypeError):
-        pass
-    raise UserError(f"{path} holds no private key of a GitHub App", "make one in the App's settings, and download it")
+        raise UserError(f"cannot read {path}: {error.strerror}", "check the `github.app_key` setting") from None
+    except TypeError:  # how cryptography reports a missing password
+        raise UserError(f"the private key in {path} is encrypted", f"remove its passphrase, or {_KEY_HINT}") from None
+    except (ValueError, UnsupportedAlgorithm):
+        raise UserError(f"{path} does not contain a valid private key in PEM format", _KEY_HINT) from None
+    if not isinstance(key, RSAPrivateKey):
+        raise UserError(f"the private key in {path} is not an RSA key", _KEY_HINT)
+    return AppKey(id_, key, now_ms)
+
+
+def _parse_private_key(data: bytes) -> object:
+    """Parse a PEM file. Raises TypeError if the key is encrypted, and ValueError or UnsupportedAlgorithm if invalid.
+
+    cryptography's PEM parser is strict. Decoding the body here also accepts keys that were indented, rewrapped or
+    mislabeled when they were pasted into a file.
+    """
+    from cryptography.hazmat.primitives import serialization
+
+    block = _PEM_BLOCK.search(data)
+    if block is None:
+        raise ValueError("no PEM block with a private key")
+    if b"Proc-Type:" in block["body"]:
+        raise TypeError("the key is encrypted")
+    if block["label"].startswith(b"OPENSSH"):
+        return serialization.load_ssh_private_key(block[0], password=None)
+    return serialization.load_der_private_key(base64.b64decode(block["body"]), password=None)
 
 
 async def _token(api: GitHubApi, repository: str) -> tuple[float, Token]:

@@ -5,17 +5,16 @@ from dataclasses import replace
 
 import httpx
 import pytest
-from Crypto.PublicKey import RSA
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.cluster.views import JobStepsView, StepView
 from coterie.forge.answers import ApiError
-from coterie.forge.app_key import read_app_key
+from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, read_host
 from coterie.forge.reporting.accounts import Accounts
 from coterie.forge.reporting.reports import Commit, reports_of
 from coterie.forge.reporting.senders import Finding
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.step_records import Annotation
 from daemon.forge.test_reporting_reports import JOB, RUN
 from support.github_double.double import GitHubDouble
@@ -90,10 +89,8 @@ async def test_a_token_that_may_not_comment_still_reports(github, repo, autojump
 
 
 @pytest.fixture
-def app(tmp_path):
-    file = tmp_path / "app.pem"
-    file.write_bytes(RSA.generate(1024).export_key())
-    return read_app_key("123", file, unix_ms)
+def app():
+    return AppKey("123", rsa.generate_private_key(65537, 1024), unix_ms)
 
 
 async def test_an_app_writes_checks_with_annotations_on_their_lines(github, repo, app, autojump_clock):
@@ -125,12 +122,3 @@ async def test_an_app_that_is_not_installed_is_named(github, repo, app, autojump
 async def test_other_owners_are_not_reported_to(github, autojump_clock):
     async with accounts(github) as (using, owner):
         assert await using.sender_for(owner, Commit("github.com", "stranger/app", SHA, "x")) is None
-
-
-def test_a_file_without_a_private_key_is_refused(tmp_path):
-    file = tmp_path / "app.pem"
-    file.write_text("no key")
-    with pytest.raises(UserError, match="holds no private key"):
-        read_app_key("123", file, unix_ms)
-    with pytest.raises(UserError, match="cannot be read"):
-        read_app_key("123", tmp_path / "none", unix_ms)
