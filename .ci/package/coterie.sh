@@ -1,7 +1,7 @@
 #!/bin/sh
 '''exec' "$(dirname "$(readlink -f "$0")")/../python/bin/python3.11" -I "$0" "$@"
 ' '''
-# The shell starts the Python beside this file, wherever it lies; Python takes the lines above for a text.
+# The shell runs the bundled Python, located relative to this file. Python parses the lines above as a string.
 from coterie.cli.main import main
 
 main()

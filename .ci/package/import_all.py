@@ -1,4 +1,4 @@
-"""Imports every module of Coterie: what was left out of the package is missed now, and not on a user's machine."""
+"""Imports every Coterie module, so that a dependency missing from the package fails the build."""
 
 import importlib
 import pkgutil

@@ -1,4 +1,4 @@
-"""Prints the part of requirements.lock that the command itself needs, with its hashes: `requirements.py 3.11`."""
+"""Prints the runtime dependencies from requirements.lock, with their hashes. Usage: `requirements.py 3.11`."""
 
 import re
 import sys
@@ -11,43 +11,43 @@ from packaging.utils import canonicalize_name
 
 LOCK = Path(__file__).resolve().parents[2] / "requirements.lock"
 NEVER_IMPORTED = {
-    "grpcio",  # stubs of services that libp2p and OpenTelemetry ship beside what is used
+    "grpcio",  # needed only by unused service stubs in libp2p and OpenTelemetry
     "mypy-protobuf",
     "types-protobuf",
     "types-requests",
 }
 
 
-def needed(python: str) -> set[str]:
-    """The packages that coterie[mcp,notify,otel] leads to, as those installed here tell it."""
-    found: set[tuple[str, str]] = set()
-    left = [("coterie", "mcp"), ("coterie", "notify"), ("coterie", "otel")]
-    while left:
-        name, extra = left.pop()
-        if (name, extra) in found or name in NEVER_IMPORTED:
+def collect_dependencies(python: str) -> set[str]:
+    """Return the transitive dependencies of coterie[mcp,notify,otel], based on the installed metadata."""
+    visited: set[tuple[str, str]] = set()
+    pending = [("coterie", "mcp"), ("coterie", "notify"), ("coterie", "otel")]
+    while pending:
+        name, extra = pending.pop()
+        if (name, extra) in visited or name in NEVER_IMPORTED:
             continue
-        found.add((name, extra))
+        visited.add((name, extra))
         for text in metadata.requires(name) or ():
             requirement = Requirement(text)
-            if _holds(requirement, python, extra):
-                left += [(canonicalize_name(requirement.name), more) for more in ("", *requirement.extras)]
-    return {name for name, _ in found} - {"coterie"}
+            if _matches_marker(requirement, python, extra):
+                pending += [(canonicalize_name(requirement.name), more) for more in ("", *requirement.extras)]
+    return {name for name, _ in visited} - {"coterie"}
 
 
-def locked(python: str) -> Iterator[tuple[str, str]]:
-    """The names in the lock that count for a Python, each with its lines."""
+def read_lock_entries(python: str) -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each lock file entry that applies to a Python version."""
     for block in re.split(r"\n(?=\S)", LOCK.read_text(encoding="utf-8")):
         if not block.startswith("#"):
             requirement = Requirement(block.partition("\\\n")[0])
-            if _holds(requirement, python):
+            if _matches_marker(requirement, python):
                 yield canonicalize_name(requirement.name), block.strip()
 
 
-def _holds(requirement: Requirement, python: str, extra: str = "") -> bool:
+def _matches_marker(requirement: Requirement, python: str, extra: str = "") -> bool:
     environment = {"python_version": python, "python_full_version": f"{python}.0", "extra": extra}
     return requirement.marker is None or requirement.marker.evaluate(environment)
 
 
 if __name__ == "__main__":
-    blocks = dict(locked(sys.argv[1]))
-    sys.stdout.write("\n".join(blocks[name] for name in sorted(needed(sys.argv[1]))) + "\n")
+    blocks = dict(read_lock_entries(sys.argv[1]))
+    sys.stdout.write("\n".join(blocks[name] for name in sorted(collect_dependencies(sys.argv[1]))) + "\n")

@@ -1,5 +1,5 @@
 #!/bin/bash
-# What a new user does: as_user.sh COMMAND [run] [daemon]
+# Runs the first commands of a new user. Usage: as_user.sh COMMAND [run] [daemon]
 set -euo pipefail
 coterie=$1
 shift
