@@ -15,6 +15,7 @@ from typing import Final, Literal, TextIO
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from coterie.formats.humanize import truncate
 from coterie_protocols.clock.entering import TOKEN_PREFIX
 from coterie_protocols.membership.invitation import INVITATION_PREFIX
 
@@ -126,8 +127,7 @@ def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> Even
 
 
 def _harmless(text: str, chars_max: int) -> str:
-    hidden = _TOKEN.sub(HIDDEN, text)
-    cut = hidden if len(hidden) <= chars_max else f"{hidden[:chars_max]}…"
+    cut = truncate(_TOKEN.sub(HIDDEN, text), chars_max)
     return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", cut)
 
 

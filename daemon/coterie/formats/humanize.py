@@ -17,6 +17,11 @@ def listed(names: Sequence[str], count: int = 0) -> str:
     return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
+def truncate(text: str, max_chars: int) -> str:
+    """Return the first `max_chars` characters of `text`, followed by an ellipsis if it was longer."""
+    return text if len(text) <= max_chars else f"{text[:max_chars]}…"
+
+
 def count(number: int, noun: str) -> str:
     """1 peer, 2 peers, 1,204 events."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"

@@ -10,6 +10,7 @@ from pydantic_core import ErrorDetails
 
 from coterie.engine.model import Json
 from coterie.engine.templates import Path, has_template
+from coterie.formats.humanize import truncate
 
 SHOWN_CHARS_MAX: Final = 80
 """The number of characters that are shown of a wrong value."""
@@ -160,4 +161,4 @@ def _shown(value: Json) -> str:
     if isinstance(value, list | tuple):
         return "a list"
     text = "nothing" if value is None else "true" if value is True else "false" if value is False else repr(value)
-    return text if len(text) <= SHOWN_CHARS_MAX else f"{text[:SHOWN_CHARS_MAX]}…"
+    return truncate(text, SHOWN_CHARS_MAX)

@@ -15,6 +15,7 @@ from referencing.exceptions import Unresolvable
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.model import Json, canonical_json
 from coterie.engine.steps.config_problems import path_text
+from coterie.formats.humanize import truncate
 
 ERRORS_MAX: Final = 100
 SCHEMAS_MAX: Final = 64
@@ -27,7 +28,7 @@ def schema_problem(schema: Json) -> str | None:
         Draft202012Validator.check_schema(schema)
     except SchemaError as error:
         where = path_text(tuple(error.absolute_path))
-        return f"{f'{where}: ' if where else ''}{_shortened(error.message)}"
+        return f"{f'{where}: ' if where else ''}{truncate(error.message, MESSAGE_CHARS_MAX)}"
     return None
 
 
@@ -60,8 +61,4 @@ def _validator(text: bytes) -> Draft202012Validator:
 
 
 def _told(error: SchemaViolation) -> dict[str, str]:
-    return {"path": path_text(tuple(error.absolute_path)), "message": _shortened(error.message)}
-
-
-def _shortened(text: str) -> str:
-    return text if len(text) <= MESSAGE_CHARS_MAX else f"{text[:MESSAGE_CHARS_MAX]}…"
+    return {"path": path_text(tuple(error.absolute_path)), "message": truncate(error.message, MESSAGE_CHARS_MAX)}

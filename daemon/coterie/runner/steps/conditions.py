@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from coterie.formats.humanize import truncate
 from coterie_protocols.names import Status
 from coterie_protocols.workflow.expressions import (
     Expression,
@@ -106,4 +107,4 @@ def _path(node: Node) -> str | None:
 
 def _show(value: Json) -> str:
     text = repr(value) if isinstance(value, str) else json.dumps(value)
-    return text if len(text) <= _SHOWN_CHARS_MAX else text[:_SHOWN_CHARS_MAX] + "…"
+    return truncate(text, _SHOWN_CHARS_MAX)
