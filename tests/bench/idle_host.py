@@ -16,6 +16,7 @@ from libp2p.pubsub.gossipsub import PROTOCOL_ID, GossipSub
 from libp2p.pubsub.pubsub import Pubsub
 from libp2p.tools.anyio_service import background_trio_service
 
+from coterie.app.log import configure_log
 from coterie.network.addresses import Multiaddr
 
 TOPIC = "idle"
@@ -45,4 +46,5 @@ async def idle(addresses: list[str]) -> None:
 
 
 if __name__ == "__main__":
+    configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
     trio.run(idle, sys.argv[1:])

@@ -22,6 +22,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from coterie.app.event_loop import BootClock
+from coterie.app.log import configure_log
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.settings import NetworkSettings
@@ -108,4 +109,5 @@ async def obey() -> None:
 
 
 if __name__ == "__main__":
+    configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
     trio.run(obey, clock=BootClock())

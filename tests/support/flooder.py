@@ -23,6 +23,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.utils import encode_varint_prefixed
 
 from contracts.hostile_peer import hostile_peer
+from coterie.app.log import configure_log
 from coterie.network.addresses import Multiaddr, parts_of
 from coterie.network.transport.carriers import carrier_of
 
@@ -149,4 +150,5 @@ async def flood(peer: str, address: Multiaddr) -> None:
 
 
 if __name__ == "__main__":
+    configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
     trio.run(flood, sys.argv[2], Multiaddr(sys.argv[1]))

@@ -17,6 +17,7 @@ import trio
 
 from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station
 from contracts.network_contract import fetch_all
+from coterie.app.log import configure_log
 from coterie.network.settings import NetworkSettings
 
 ANSWER: Final = bytes(256 * 1024)
@@ -65,4 +66,5 @@ async def stand_by(idle: bool) -> None:
 
 
 if __name__ == "__main__":
+    configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
     trio.run(stand_by, sys.argv[1:] == ["idle"])

@@ -22,7 +22,7 @@ SEND_TIMEOUT_S: Final = 20.0
 IDLE_TIMEOUT_S: Final = 10.0
 HEADERS_BYTES_MAX: Final = 16 * 1024
 
-_log = structlog.get_logger("coterie.control")
+log = structlog.get_logger(__name__)
 
 
 class Conversation(TCPServer):
@@ -87,16 +87,16 @@ class HttpServer:
     async def _serve(self, stream: trio.SocketStream) -> None:
         connection = Connection(stream)
         if len(self._connections) >= self.connections_max:
-            _log.warning(f"too many connections to {self.called}", limit=self.connections_max)
+            log.warning("too many connections", server=self.called, limit=self.connections_max)
             connection.abort()
             return
         self._connections.add(connection)
         try:
             await self.converse(connection)
         except trio.BrokenResourceError as error:  # the client has ended, or reads nothing
-            _log.debug(f"a client of {self.called} left before it had its answer", reason=str(error))
-        except Exception:  # noqa: BLE001 - whatever a client sends costs it its connection, and us a line in the log
-            _log.exception(f"a connection to {self.called} failed")
+            log.debug("client disconnected before the response", server=self.called, reason=str(error))
+        except Exception:
+            log.exception("connection failed", server=self.called)
         finally:
             self._connections.discard(connection)
             connection.abort()

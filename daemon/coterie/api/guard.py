@@ -23,7 +23,7 @@ BODY_TIMEOUT_S = 10.0
 WARNING_HEADER = b"coterie-warning"
 """A warning for the user whatever was asked for, percent-encoded."""
 
-_log = structlog.get_logger("coterie.control")
+log = structlog.get_logger(__name__)
 
 
 class Guard:
@@ -64,7 +64,7 @@ class Guard:
         problem = _problem_in(error, scope["method"], scope["path"])
         if response.started:
             # Too late for a document. An answer that is left unfinished makes hypercorn break the connection off.
-            _log.info("stream broken off", path=scope["path"], reason=str(error))
+            log.info("stream broken off", path=scope["path"], reason=str(error))
             return
         await send_problem(receive, response.send, problem)
 
@@ -73,7 +73,7 @@ def _problem_in(error: Exception, method: str, path: str) -> Problem:
     """The answer to a request that raised `error`; our own bugs go to the log."""
     told = told_to_user(error)
     if told is None:
-        _log.error("request failed", method=method, path=path, exc_info=error)
+        log.error("request failed", method=method, path=path, exc_info=error)
         return problem_of_bug()
     return problem_of(told)
 

@@ -41,7 +41,7 @@ _JOB: Final = NotAllowed(
     "who submits runs has the rights of this machine, and jobs come from others: do it outside of jobs",
 )
 
-_log = structlog.get_logger("coterie.control")
+log = structlog.get_logger(__name__)
 
 
 async def serve(
@@ -119,7 +119,7 @@ class ControlServer(HttpServer):
         PEER_PID.set(pid)
         refusal = self._refusal(pid, uid)
         if refusal is not None:
-            _log.warning("refused a client at the control socket", pid=pid, uid=uid, reason=refusal.message)
+            log.warning("refused a client at the control socket", pid=pid, uid=uid, reason=refusal.message)
             with trio.move_on_after(IDLE_TIMEOUT_S):
                 await connection.receive_some(HEADERS_BYTES_MAX)  # or the client takes it for no connection at all
             await connection.send_all(_encode_rejection(refusal))

@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 import trio
 
-log = structlog.get_logger("coterie.service")
+log = structlog.get_logger(__name__)
 
 STATUS_CHARS_MAX: Final = 200
 PINGS_PER_PERIOD: Final = 2

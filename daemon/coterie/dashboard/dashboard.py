@@ -23,7 +23,7 @@ TOKEN_BYTES: Final = 32
 ENTER_S: Final = 20.0
 """A browser that has to be started first takes a few seconds."""
 
-_log = structlog.get_logger("coterie.dashboard")
+log = structlog.get_logger(__name__)
 
 
 class Dashboard:
@@ -72,13 +72,13 @@ class Dashboard:
             listeners = await self._listen()
         except OSError as error:
             self._problem = error
-            _log.warning("the page cannot be served", reason=error.strerror or str(error))
+            log.warning("the page cannot be served", reason=error.strerror or str(error))
             self._listening.set()
             return
         host = f"[{self._host.strip('[]')}]" if ":" in self._host else self._host
         self.address = f"http://{host}:{listeners[0].socket.getsockname()[1]}/"
         self._listening.set()
-        _log.info("the page is served", address=self.address)
+        log.info("the page is served", address=self.address)
         pages = pages_app(lambda: self._files or self._take_files(), self._sessions)
         await _Port(PageGuard(pages, api, self._sessions, self._hosts)).run(listeners)
 

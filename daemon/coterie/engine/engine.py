@@ -1,6 +1,5 @@
 """The engine: registers functions and workflows, executes them, and takes them up again after a crash."""
 
-import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -8,7 +7,7 @@ from dataclasses import replace
 from datetime import date
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Literal, Self, cast
+from typing import Any, Literal, Self, cast
 from uuid import UUID
 
 import anyio
@@ -20,6 +19,7 @@ from coterie.engine.failures import Classifier
 from coterie.engine.functions.location import check_no_import
 from coterie.engine.journal.port import ExecutionRecord, Journal
 from coterie.engine.journal.sqlite_journal import SqliteJournal
+from coterie.engine.log import log
 from coterie.engine.model import RUN_ENDED, InputSpec, Json, WorkflowSpec
 from coterie.engine.outcome import EARLIER, StepResults, WorkflowResult, WorkflowStatus, status_of
 from coterie.engine.performing.host import ExecutionHost
@@ -33,7 +33,6 @@ from coterie.engine.turns import ThreadTurns
 from coterie_protocols.errors import UserError
 
 Durability = Literal["strict", "relaxed", "none"]
-_log: Final = logging.getLogger("coterie.engine")
 Key = str | int | UUID | date
 """A name of an execution for good, as text: `key=order.id`, `key=date.today()`."""
 
@@ -192,8 +191,8 @@ class WorkflowEngine:
                 self._warn_of_other_plan(record, planned.hash)
                 return await self.perform(record)
             if not retry:
-                _log.warning(
-                    "%s %s before with the key %r; nothing runs now: retry=True tries it again",
+                log.warning(
+                    "%s already ended as %s with key %r and was not run again; pass retry=True to retry it",
                     *(record.workflow, record.state, record.key),
                 )
                 return replace(self.result(record.id), reason=f"{record.reason} ({EARLIER})", earlier=True)
@@ -209,8 +208,8 @@ class WorkflowEngine:
     def _warn_of_other_plan(self, record: ExecutionRecord, plan_hash: str) -> None:
         # Without a store, a plan refers to objects of this process by numbers that are new each time.
         if self.core.durable and record.plan_hash != plan_hash:
-            _log.warning(
-                "the key %r is that of another plan of %s, whose result this is: take another key for other arguments",
+            log.warning(
+                "key %r belongs to a different plan of %s, whose result is returned; use a new key for new arguments",
                 *(record.key, record.workflow),
             )
 

@@ -27,7 +27,7 @@ _NO_TOKEN: Final = Response(
 )
 _NOT_HERE: Final = Response(404, _CLOSE, b"here is nothing but GET /metrics\n")
 
-log = structlog.get_logger("coterie.metrics")
+log = structlog.get_logger(__name__)
 
 
 def read_token(file: Path | None, data_dir: Path) -> str:

@@ -1,6 +1,5 @@
 """The port `Network` over py-libp2p: its calls, and its life from listening to an end that nobody can hold up."""
 
-import logging
 import random
 from collections.abc import (
     AsyncGenerator,
@@ -14,6 +13,7 @@ from collections.abc import (
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, cast
 
+import structlog
 import trio
 from libp2p.tools.anyio_service import background_trio_service
 
@@ -34,7 +34,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.stimuli import AddressesChanged
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 class Libp2pNetwork:
@@ -123,7 +123,7 @@ class Libp2pNetwork:
 
     def drop(self, peer: PeerId, reason: str) -> None:
         """Closes all connections to `peer` and refuses new ones for `penalty_s`."""
-        log.info("dropping %s: %s", peer, reason)
+        log.info("dropping peer", peer=peer, reason=reason)
         self.inside.tally.dropped["peer dropped"] += 1
         self.inside.connections.drop(peer)
 

@@ -456,11 +456,11 @@ def test_a_workflow_with_a_store_goes_on_by_its_key(tmp_path: Path, caplog: pyte
     for _ in range(2):
         with pytest.raises(WorkflowFailed, match="no such day"):
             monday("monday")
-    assert "nightly failed before with the key 'monday'; nothing runs now: retry=True tries it again" in caplog.text
+    assert "nightly already ended as failed with key 'monday' and was not run again" in caplog.text
     assert nightly.options(store=tmp_path / "etl.db", key="monday", retry=True)("monday") == "monday"
     assert ran == ["monday", "failed"]
     assert monday("tuesday") == "monday"
-    assert "the key 'monday' is that of another plan of nightly, whose result this is" in caplog.text
+    assert "key 'monday' belongs to a different plan of nightly" in caplog.text
     with pytest.raises(UserError, match="a key needs a store"):
         nightly.options(key="monday")("monday")
 

@@ -287,7 +287,7 @@ def test_only_some_bytes_of_results_are_remembered(tmp_path: Path) -> None:
         journal.commit("ex-1", [StepRow(position, "completed", result=data)])
         results.saved()
         assert results.get(position)[0] == position
-    assert results.cached_bytes <= CACHED_BYTES_MAX
+    assert results.cache.weight <= CACHED_BYTES_MAX
     assert [results.get(position)[0] for position in range(40)] == [*range(40)]
     journal.close()
 
@@ -380,4 +380,4 @@ def test_an_interrupted_key_says_that_it_goes_on_with_its_first_arguments(
     anyio.run(begin)
     assert not caplog.text
     assert nightly("tuesday") == "monday"
-    assert "the key 'night' is that of another plan of nightly, whose result this is" in caplog.text
+    assert "key 'night' belongs to a different plan of nightly" in caplog.text

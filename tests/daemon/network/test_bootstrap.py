@@ -1,11 +1,13 @@
 """The search for peers on real hosts: at the start, and again when connections run low."""
 
-import logging
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
+from structlog.testing import capture_logs
+from structlog.typing import EventDict
 
 from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station
 from contracts.network_contract import eventually
@@ -41,8 +43,13 @@ async def test_named_peers_are_dialled_at_once() -> None:
             assert [(each.method, each.outcome) for each in here.libp2p.tries()] == [("custom", "connected")]
 
 
-async def test_a_peer_that_is_away_is_a_state_and_not_an_end(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.DEBUG, "coterie")
+@pytest.fixture
+def logs() -> Iterator[list[EventDict]]:
+    with capture_logs() as entries:
+        yield entries
+
+
+async def test_a_peer_that_is_away_is_a_state_and_not_an_end(logs: list[EventDict]) -> None:
     async with libp2p_station(1) as there:
         address = named(there)
     async with libp2p_station(2, replace(SETTINGS, bootstrap=(address,))) as here:
@@ -57,9 +64,9 @@ async def test_a_peer_that_is_away_is_a_state_and_not_an_end(caplog: pytest.LogC
         assert report.next_in_s is not None
         with trio.fail_after(LOOK_S_MAX):
             await here.libp2p.look_for_peers()
-        first, *later = [each.levelno for each in caplog.records if "looked for peers" in each.message]
-        assert first == logging.INFO
-        assert set(later) == {logging.DEBUG}  # what lasts is told once
+        first, *later = [each["log_level"] for each in logs if each["event"] == "peer search finished"]
+        assert first == "info"
+        assert set(later) == {"debug"}  # what lasts is told once
 
 
 async def test_a_peer_alone_on_loopback_looks_for_nobody() -> None:

@@ -1,6 +1,5 @@
 """Runs the steps of executions: gives each what its type needs, and tells what came of it."""
 
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
@@ -16,6 +15,7 @@ from coterie.engine.failures import ConfigurationFailure, ExitFailed, Failure, S
 from coterie.engine.functions.iterators import gathered, without_iterators
 from coterie.engine.functions.threads import call_in_thread
 from coterie.engine.functions.values import as_json
+from coterie.engine.log import log
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.performing.clock import MS
 from coterie.engine.performing.execution import LiveExecution, is_cancelled
@@ -29,7 +29,6 @@ from coterie.engine.steps.executor import Chosen, Expand, Resources, StepCall, S
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
-_log: Final = logging.getLogger("coterie.engine")
 CONFIGS_MAX: Final = 1024
 BLOCKS: Final = "an async function that blocks holds up all steps, and cannot time out; write it without async"
 _TEXT: Final = frozenset({str})
@@ -193,7 +192,7 @@ class ExecutionHost:
                 limit.scope = scope
                 value = await call
                 if anyio.current_time() > limit.deadline:  # nothing could end it in time
-                    _log.warning("%s %s: %s", running.spec.id, limit.sentence(), BLOCKS)
+                    log.warning("%s %s: %s", running.spec.id, limit.sentence(), BLOCKS)
                 return value
             raise StepFailed(limit.sentence(), "timeout")
         finally:

@@ -6,7 +6,6 @@ KeyboardInterrupt. Python's main thread alone hears signals, and only between tw
 thread, or in a C function that does not return, is told of and goes on.
 """
 
-import logging
 import os
 import signal
 import sys
@@ -22,6 +21,7 @@ from typing import Any, Final
 import anyio
 import anyio.lowlevel
 
+from coterie.engine.log import log
 from coterie.engine.performing.state import RunningStep
 from coterie.engine.performing.time_limits import TimeLimits
 
@@ -38,7 +38,6 @@ _SPARED: Final = frozenset({"anyio", "asyncio", "trio", "bdb", "pydevd"})
 """Packages whose functions are not interrupted: a loop would be left in the middle of something, a person too."""
 
 Call = Coroutine[Any, Any, Any]
-_log: Final = logging.getLogger("coterie.engine")
 
 
 class Overdue(BaseException):
@@ -91,7 +90,7 @@ class LoopWatch:
         self._looks += 1
         if self._looks == PATIENCE_LOOKS:
             place = _place(sys._current_frames().get(self._thread))
-            _log.warning("%s blocks all other steps%s; write it without async", running.spec.id, place)
+            log.warning("%s blocks all other steps%s; write it without async", running.spec.id, place)
         if self._hears_signals and self._is_over(limit):
             if self._looks_overdue % GRACE_LOOKS == 0:
                 signal.pthread_kill(self._thread, SIGNAL)

@@ -1,8 +1,6 @@
 """Accepts executions, and performs each to its end, also after a crash: for as long as an engine is open."""
 
-import logging
 import secrets
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +12,7 @@ import anyio.from_thread
 
 from coterie.engine.journal.errors import KeyTaken
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, KeptNote, StepRow
+from coterie.engine.log import log
 from coterie.engine.machine.execution_machine import ExecutionMachine
 from coterie.engine.model import RUN_ENDED, Json, WorkflowSpec, checked_inputs
 from coterie.engine.performing.clock import last_ms
@@ -22,9 +21,9 @@ from coterie.engine.performing.plans import Planned, Plans
 from coterie.engine.performing.results import Results
 from coterie.engine.performing.state import Core, StepRunner
 from coterie.engine.planning.spec_document import spec_from_json
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, TryLater, UserError
 
-_log: Final = logging.getLogger("coterie.engine")
 OBJECTS_MAX: Final = 16
 _DIGITS: Final = "0123456789abcdefghjkmnpqrstvwxyz"
 
@@ -84,7 +83,7 @@ class Submissions:
         self._begun: dict[str, LiveExecution] = {}  # those of `live` that wait for `run`
         self.workflows: dict[str, WorkflowSpec] = {}
         self.plans = Plans(core.journal)
-        self._objects: OrderedDict[str, Results] = OrderedDict()
+        self._objects = BoundedCache[str, Results](OBJECTS_MAX, lru=False)
         self.folders: Folders = NoFolders()
         self._open = {record.id for record in core.journal.unfinished()}
 
@@ -176,9 +175,7 @@ class Submissions:
             del self.live[record.id]
         self._open.discard(record.id)
         if self.core.keeping == "objects":
-            self._objects[record.id] = live.results
-            if len(self._objects) > OBJECTS_MAX:
-                self._objects.popitem(last=False)
+            self._objects.put(record.id, live.results)
 
     def look(self, record: ExecutionRecord) -> LiveExecution:
         """An execution as its journal has it, to be asked and not performed."""
@@ -261,7 +258,7 @@ class Submissions:
         live.attempts.remember(notes)
         changed = self._changed_code(record)
         if changed:
-            _log.warning("%s goes on with other code than it began with: %s", record.id, ", ".join(changed))
+            log.warning("%s is resuming with code that changed since it started: %s", record.id, ", ".join(changed))
             live.post(partial(live.note, "code-changed", None, {"functions": changed}))
         return live
 

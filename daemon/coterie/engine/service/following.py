@@ -33,7 +33,7 @@ PAUSE_S: Final = 0.1
 STEPS_A_LOOK_MAX: Final = 200
 """Steps told of at a time; the rest follows. About 4 ms of work."""
 
-_log = structlog.get_logger(__name__)
+log = structlog.get_logger(__name__)
 
 
 class StepLogs:
@@ -61,8 +61,8 @@ class StepLogs:
         if path not in self._open:
             self._open[path] = self._opened(path)
             self._on_open(record.id)
-        if (log := self._open[path]) is not None:
-            log.line(text)
+        if (writer := self._open[path]) is not None:
+            writer.line(text)
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
         """Closes the log of an attempt."""
@@ -77,8 +77,8 @@ class StepLogs:
 
     def read(self, path: Path, offset: int) -> bytes:
         """Some bytes of an attempt from `offset` on, READ_BYTES at most; empty where there are no more yet."""
-        if log := self._open.get(path):
-            log.flush()
+        if writer := self._open.get(path):
+            writer.flush()
         try:
             file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -94,9 +94,9 @@ class StepLogs:
 
     async def more(self, path: Path) -> None:
         """Returns when there is more to read of an open log, or it is closed."""
-        log = self._open.get(path)
-        if log is not None:
-            await log.changed.wait()
+        writer = self._open.get(path)
+        if writer is not None:
+            await writer.changed.wait()
 
     async def sweep(self, is_known: Callable[[str], bool]) -> int:
         """Removes the logs of executions that nobody knows any more; returns of how many."""
@@ -137,15 +137,15 @@ class StepLogs:
             return None
 
     def _close(self, path: Path) -> None:
-        if log := self._open.pop(path, None):
+        if writer := self._open.pop(path, None):
             try:
-                log.close()
+                writer.close()
             except OSError as error:
                 _lose(path, error)
 
 
 def _lose(path: Path, error: OSError) -> None:
-    _log.error("the output of a step is not kept", file=str(path), reason=error.strerror)
+    log.error("the output of a step is not kept", file=str(path), reason=error.strerror)
 
 
 class Watchers:

@@ -1,12 +1,12 @@
 """Gives blocks to those who may have them, the oldest wish first. For all others we are a peer that has none."""
 
 import hashlib
-import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 
 from coterie.network.bitswap.messages import PROTOCOL, Want, encode_answers, write_message
@@ -21,7 +21,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 LEDGER_MAX: Final = 1024
 """The wants of a peer that are remembered, as many as Kubo does. What is beyond is asked for again."""
@@ -126,7 +126,7 @@ class BlockServing:
             try:
                 await self._answer_all(client)
             except StreamBroken as error:
-                log.debug("blocks for %s: %s", peer, error)
+                log.debug("sending blocks failed", peer=peer, reason=str(error))
                 await abandon(client.stream)
             else:
                 if client.stream is not None:

@@ -1,11 +1,11 @@
 """Looks for peers at the start and whenever connections run low; when nobody is there, again later, and less often."""
 
-import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 
 from coterie.network.bootstrap.connector import NodeConnector, try_of
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from coterie.network.connections.dialling import Attempt
     from coterie.network.node import Node
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 NEEDS: Final[Mapping[Need, str]] = {
     "members": "members",
@@ -130,12 +130,12 @@ class Bootstrapper:
         self._ended_at = trio.current_time()
         self._next_at = self._ended_at + self._backoff_s()
         before, self._last = self._last, _outcome(reached, lacking)
-        level = logging.DEBUG if self._last == before else logging.INFO  # what lasts is told once
-        log.log(level, "looked for peers: %s, after %d tries", self._last, len(self._history.since(began_ms)))
+        emit = log.debug if self._last == before else log.info  # report an unchanged outcome only once
+        emit("peer search finished", outcome=self._last, attempts=len(self._history.since(began_ms)))
         try:
             self._history.save()
         except DiskFailed as error:
-            log.warning("what was tried to find peers was not kept: %s", error)
+            log.warning("cannot save the peer search history", reason=str(error))
         self._round_ended.set()
         self._round_ended = trio.Event()
 

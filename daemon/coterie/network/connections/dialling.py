@@ -3,12 +3,12 @@
 The library's own `connect` has no timeout, tries one address of each kind and then refuses the peer for a minute.
 """
 
-import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, cast
 
+import structlog
 import trio
 from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
@@ -23,7 +23,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from coterie.network.addresses import Multiaddr
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 Outcome = Literal["connected", "failed", "timeout", "outrun"]
 """`outrun`: another address of the peer answered first, or nobody waited any longer."""
@@ -144,7 +144,7 @@ class Dialler:
 
     def _tell(self, attempt: Attempt) -> None:
         if attempt.outcome in ("failed", "timeout"):
-            log.debug("dialling %s at %s: %s", attempt.peer, attempt.address, attempt.reason)
+            log.debug("dial attempt ended", peer=attempt.peer, address=str(attempt.address), reason=attempt.reason)
             self._tally.dial_failures += 1
         for watcher in self.watchers:
             watcher(attempt)

@@ -4,7 +4,6 @@ Either way connections may be dead without a sign, others may look for us in vai
 there now. So everything is looked at again, at once. Linux tells of changed interfaces by rtnetlink(7).
 """
 
-import logging
 import socket
 import sys
 import time
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import psutil
+import structlog
 import trio
 
 from coterie.network.connections.keepers import Keepers
@@ -24,7 +24,7 @@ from coterie.network.connections.table import Connections
 from coterie.network.own_addresses import OwnAddresses
 from coterie.system.wall_clock import unix_ms
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 LINK_GROUP, IPV4_ADDRESS_GROUP, IPV6_ADDRESS_GROUP = 0x1, 0x10, 0x100
 MESSAGE_BYTES_MAX: Final = 64 * 1024
@@ -83,12 +83,12 @@ class NetworkChanges:
         try:
             watch = InterfaceWatch()
         except OSError as error:
-            log.warning("changes of the network are noticed late: the kernel does not tell of them: %s", error)
+            log.warning("cannot subscribe to network changes; they will be detected late", reason=str(error))
             return
         with closing(watch):
             while True:
                 await watch.changed()
-                log.info("the addresses of this machine changed")
+                log.info("local addresses changed")
                 self.look_again()
 
     async def _watch_sleep(self) -> None:
@@ -99,7 +99,7 @@ class NetworkChanges:
             asleep_s = self._wall_ahead_s() - known_s
             known_s += asleep_s
             if asleep_s >= ASLEEP_S_MIN:
-                log.info("this machine was asleep for %.0f s", asleep_s)
+                log.info("resumed from sleep", asleep_s=round(asleep_s))
                 self.look_again()
 
 

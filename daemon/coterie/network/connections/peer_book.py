@@ -4,12 +4,12 @@
 every dial; `changes` says what is worth writing down, and `BookKeeping` writes it now and then.
 """
 
-import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Network, IPv6Network
 from typing import Final
 
+import structlog
 import trio
 
 from coterie.network.addresses import CIRCUIT, ip_of
@@ -20,7 +20,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 PEERS_MAX: Final[dict[Kind, int]] = {"member": 1024, "neighbour": 64}
 ADDRESSES_MAX: Final = 16
@@ -211,7 +211,7 @@ class BookKeeping:
         try:
             self._peer_store.keep_peers(changes.kept, changes.forgotten)
         except UserError as error:  # tried again with the next news; what cannot do without the disk says so louder
-            log.warning("the peer book was not written: %s", error.message)
+            log.warning("cannot save the address book", reason=error.message)
         else:
             self._book.written()
 

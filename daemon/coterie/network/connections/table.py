@@ -1,11 +1,11 @@
 """The table of connections: it tells the peer of the first and the last one with each other peer."""
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakSet
 
+import structlog
 import trio
 from libp2p.abc import INotifee
 from libp2p.network.connection.swarm_connection import SwarmConn
@@ -18,6 +18,7 @@ from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import Denied, HostAdmission
 from coterie.network.transport.carriers import carrier_of
 from coterie.ports.network import Deliver
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import PeerConnected, PeerDisconnected
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from coterie.network.addresses import Multiaddr
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 UNTOLD_MAX: Final = 4
 """Comings and goings of one peer that may wait to be told; one that is faster is refused meanwhile."""
@@ -57,7 +58,7 @@ class Connections(INotifee):
         self._links: dict[SwarmConn, Link] = {}
         self._over = WeakSet[SwarmConn]()
         """Cut by us. The library may still hand over a stream of theirs, which must not bring them back."""
-        self._refused_until: dict[PeerId, float] = {}
+        self._refused_until = BoundedCache[PeerId, float](settings.penalties_max, lru=False)
         self.on_contact: Callable[[Contact], None] = lambda _: None
         self.link_watchers: list[Callable[[Link], None]] = []
 
@@ -129,10 +130,7 @@ class Connections(INotifee):
 
     def drop(self, peer: PeerId) -> None:
         """Ends all connections to `peer` and refuses new ones for `penalty_s`."""
-        self._refused_until.pop(peer, None)
-        self._refused_until[peer] = trio.current_time() + self._settings.penalty_s
-        if len(self._refused_until) > self._settings.penalties_max:
-            del self._refused_until[next(iter(self._refused_until))]
+        self._refused_until.put(peer, trio.current_time() + self._settings.penalty_s)
         if contact := self._contacts.get(peer):
             for link in list(contact.links):
                 self.throw_out(link, "it was dropped")
@@ -141,7 +139,7 @@ class Connections(INotifee):
         """The time for which `peer` is still refused; 0 if it is not."""
         left = self._refused_until.get(peer, 0.0) - trio.current_time()
         if left <= 0:
-            self._refused_until.pop(peer, None)
+            self._refused_until.discard(peer)
         return max(0.0, left)
 
     def fault(self, link: Link, reason: str) -> None:
@@ -154,7 +152,8 @@ class Connections(INotifee):
     def throw_out(self, link: Link, reason: str) -> None:
         """Ends a connection for what the peer did. A stranger's host pays for it; nobody has to read of strangers."""
         stranger = self._is_stranger(link)
-        log.log(logging.DEBUG if stranger else logging.INFO, "closing a connection of %s: %s", link.peer, reason)
+        emit = log.debug if stranger else log.info
+        emit("closing connection", peer=link.peer, reason=reason)
         if link.host and stranger:
             self._admission.fine(link.host, trio.current_time())
         self.cut(link)

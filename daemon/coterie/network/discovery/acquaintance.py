@@ -5,10 +5,10 @@ must see that the other knows the coterie before it says anything that would giv
 """
 
 import hmac
-import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 
 from coterie.network.addresses import FoundPeer
@@ -31,7 +31,7 @@ from coterie_protocols.stimuli import AcquaintanceMade
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 ACQUAINTANCE_PROTOCOL: Final = "/coterie/acquaintance/1"
 PROOF_BYTES: Final = 32
@@ -81,7 +81,7 @@ class Acquaintances:
             await self._check(stream, peer, (alias,))
             await finish(stream)
         except (StreamBroken, BadMessage) as error:
-            log.debug("%s does not know the coterie: %s", peer, error)
+            log.debug("membership handshake failed", peer=peer, reason=str(error))
             await abandon(stream)
             return False
         await self._tell(peer)

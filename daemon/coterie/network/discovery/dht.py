@@ -6,10 +6,10 @@ library's, and the rest is in `kademlia` and the files called `kad_…`. We ask 
 hours, and busy with other things, would lose what others entrust to it.
 """
 
-import logging
 from collections.abc import Iterable
 from typing import Final
 
+import structlog
 import trio
 
 from coterie.network.addresses import FoundPeer, told_by_strangers
@@ -24,7 +24,7 @@ from coterie_protocols.encoding import link
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.rendezvous import epochs_at, nearest_to, rendezvous_key
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 PROTOCOL: Final = "/ipfs/kad/1.0.0"
 LOCAL_PROTOCOL: Final = "/ipfs/lan/kad/1.0.0"
@@ -187,7 +187,7 @@ class Dht:
             try:
                 await visits.tell(node, KadMessage(KadKind.ADD_PROVIDER, key, providers=(own,)))
             except StreamBroken as error:
-                log.debug("%s does not take word of us: %s", node.peer, error)
+                log.debug("cannot publish the provider record", peer=node.peer, reason=str(error))
             else:
                 self._provided_at = trio.current_time()
 

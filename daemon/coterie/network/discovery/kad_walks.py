@@ -3,12 +3,12 @@
 All that is dialled goes through our `Dialler`, and a visit to a node ends when its search does.
 """
 
-import logging
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Final
 
 import base58
+import structlog
 import trio
 
 from coterie.network.addresses import FoundPeer, dialable_untrusted, ip_of, is_global, told_by_strangers
@@ -31,7 +31,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 METHOD: Final = "dht"
 VISITED_MAX: Final = 24
@@ -147,7 +147,7 @@ class Walks:
             try:
                 answer = await visits.ask(node, question)
             except (StreamBroken, BadMessage) as error:
-                log.debug("%s does not answer: %s", node.peer, error)
+                log.debug("DHT query failed", peer=node.peer, reason=str(error))
                 search.failed(node.peer)
                 self._table.drop(node.peer)
             else:

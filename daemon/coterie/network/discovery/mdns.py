@@ -8,7 +8,6 @@ address. We use `zeroconf` directly: it lives on an asyncio loop in a thread of 
 `_RecordListener` hands over what it finds.
 """
 
-import logging
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
@@ -16,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import structlog
 import trio
 from zeroconf import Error as ZeroconfError
 from zeroconf import RecordUpdate, RecordUpdateListener, ServiceInfo, Zeroconf
@@ -36,7 +36,7 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, decode_peer_id_untrusted
 from coterie_protocols.membership.rendezvous import epochs_at, local_name
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 SERVICE: Final = "_p2p._udp.local."
 TEXT_BYTES_MAX: Final = 4096
@@ -56,7 +56,6 @@ HEARD_MAX: Final = 64
 """Records that wait to be looked at; when more come, the oldest are lost."""
 SEEN_MAX: Final = 256
 MEETINGS_MAX: Final = 8
-NOT_SEEN: Final = "members on the local network do not see this peer: %s"
 _QUERY, _PTR, _IN = 0, 12, 1
 
 
@@ -103,7 +102,8 @@ class Mdns:
                     async with self._showing(records):
                         await self._ask_around(records)
                 except (OSError, ZeroconfError) as error:  # such as an interface that has just gone
-                    log.log(logging.DEBUG if complaint == str(error) else logging.WARNING, NOT_SEEN, error)
+                    emit = log.debug if complaint == str(error) else log.warning
+                    emit("mDNS failed; members on the local network cannot discover this peer", reason=str(error))
                     complaint = str(error)
                     await self._change()
 

@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import WeakKeyDictionary
 
+import structlog
 import trio
 from libp2p import new_host
 from libp2p.abc import ISecureConn, ITransport
@@ -59,7 +60,7 @@ if TYPE_CHECKING:
     from libp2p.abc import IMuxedConn, IRawConnection
     from libp2p.io.abc import ReadWriteCloser
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 _QUIET: Final = ("libp2p", "libp2p.network.auto_connector", "multiaddr")
 
@@ -224,7 +225,7 @@ def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPo
         try:
             await swarm.upgrade_inbound_raw_conn(raw, listener)
         except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types
-            log.debug("an inbound connection failed: %r", error)
+            log.debug("inbound connection failed", reason=repr(error))
             await raw.close()
 
     replaced = cast(Any, swarm)

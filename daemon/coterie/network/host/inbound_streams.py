@@ -3,11 +3,11 @@
 In place of the library's handler, whose lines have no limit, and which tells everybody all that we speak.
 """
 
-import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import structlog
 import trio
 from libp2p.host.basic_host import BasicHost
 from libp2p.io.exceptions import IOException
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream
     from libp2p.custom_types import TProtocol
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 MULTISTREAM: Final = b"/multistream/1.0.0\n"
 NOT_KNOWN: Final = b"na\n"
@@ -84,7 +84,7 @@ class InboundStreams:
             await finish(stream)  # some of the library's handlers leave it half open
         except Exception as error:  # noqa: BLE001 - a peer can make the library raise anything
             if not isinstance(error, IOException | RawConnError | SwarmException | StreamBroken):
-                log.debug("a stream of %s broke its handler: %r", peer, error)
+                log.debug("stream handler failed", peer=peer, reason=repr(error))
                 self._fault(stream, "broken stream")
             await stream.reset()
         finally:
@@ -144,10 +144,10 @@ class Answering:
         try:
             await answerer(link, stream)
         except StreamBroken as error:
-            log.debug("a stream of %s ended: %s", link.peer, error)
+            log.debug("stream ended", peer=link.peer, reason=str(error))
             await abandon(stream)
         except BadMessage as error:
-            log.debug("%s of %s: %s", fault, link.peer, error)
+            log.debug("invalid message", fault=fault, peer=link.peer, reason=str(error))
             self._connections.fault(link, fault)
             await abandon(stream)
         finally:

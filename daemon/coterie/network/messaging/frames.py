@@ -12,11 +12,11 @@ make that bound larger and nothing better. The sender's muxer gives up after fiv
 it loses the frames under way and begins a new stream.
 """
 
-import logging
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import structlog
 import trio
 
 from coterie.network.connections.links import Contact, Link, rank
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream
     from libp2p.network.stream.net_stream import NetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 FRAMES_PROTOCOL: Final = "/coterie/frames/1"
 JOINED_BYTES_MAX: Final = 60 * 1024
@@ -123,7 +123,7 @@ class Frames:
                 await write(stream, encode_frame(data), self._settings.write_timeout_s)
                 await self._leave(stream)
             except StreamBroken as error:
-                log.debug("a connection of %s takes no frame: %s", peer, error)
+                log.debug("cannot send a frame on this connection", peer=peer, reason=str(error))
                 await abandon(stream)
 
     async def write_all(self, contact: Contact) -> None:
@@ -154,7 +154,7 @@ class Frames:
             opened = opened or await self._open(contact)
             await write(opened.stream, b"".join(map(encode_frame, frames)), self._settings.write_timeout_s)
         except StreamBroken as error:
-            log.debug("%d frames to %s are lost: %s", len(frames), contact.peer, error)
+            log.debug("frames lost", peer=contact.peer, count=len(frames), reason=str(error))
             self._tally.dropped["frame not sent"] += len(frames)
             await abandon(opened.stream if opened else None)
             return None
@@ -177,7 +177,7 @@ class Frames:
                 stream = await open_stream(link.connection, FRAMES_PROTOCOL, self._settings.stream_open_timeout_s)
                 return _FrameStream(link, stream)
             except StreamBroken as error:
-                log.debug("no stream to %s: %s", contact.peer, error)
+                log.debug("cannot open a stream", peer=contact.peer, reason=str(error))
         raise StreamBroken("no connection takes a stream")
 
     async def read_all(self, link: Link, contact: Contact, stream: "INetStream") -> None:
@@ -194,7 +194,7 @@ class Frames:
                 await self._deliver(FrameReceived(link.peer, data))
             await finish(stream)
         except StreamBroken as error:
-            log.debug("frames from %s ended: %s", link.peer, error)
+            log.debug("inbound frame stream ended", peer=link.peer, reason=str(error))
             await abandon(stream)
         except BadMessage as error:
             self._tally.dropped["frame too long"] += 1

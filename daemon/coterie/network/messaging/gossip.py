@@ -9,13 +9,13 @@ and when one of two connections to a peer ends, one side may take the other for 
 """
 
 import hashlib
-import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import structlog
 import trio
 from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream, ISubscriptionAPI
     from libp2p.pubsub.pb.rpc_pb2 import Message
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 FLOODED_MAX: Final = 24
 _TOPIC_DOMAIN: Final = b"coterie/topic/1\n"
@@ -303,5 +303,5 @@ class Gossip:
         try:
             await function(*arguments)
         except Exception as error:  # noqa: BLE001 - a message can make the library raise anything
-            log.debug("an announcement broke its handler: %r", error)
+            log.debug("announcement handler failed", reason=repr(error))
             self._tally.dropped["broken announcement"] += 1

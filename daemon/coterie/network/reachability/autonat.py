@@ -6,11 +6,11 @@ The library's own server answers "OK" without dialling. Ours dials, and nobody b
 host alone from which the asker came, or anyone could have us knock at doors of his choice.
 """
 
-import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import structlog
 import trio
 from libp2p.host.autonat.pb.autonat_pb2 import Message
 from libp2p.peer.id import ID
@@ -27,7 +27,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 AUTONAT_PROTOCOL: Final = "/libp2p/autonat/1.0.0"
 ADDRESSES_MAX: Final = 8
@@ -65,7 +65,7 @@ class AutoNat:
             answer = (await read_message(stream, Message, ANSWER_S_MAX)).dialResponse
             await finish(stream)
         except (StreamBroken, BadMessage) as error:
-            log.debug("%s does not dial back: %s", link.peer, error)
+            log.debug("dial-back request failed", peer=link.peer, reason=str(error))
             await abandon(stream)
             return None
         match answer.status:
@@ -74,7 +74,7 @@ class AutoNat:
             case Message.E_DIAL_ERROR:
                 return ""
             case _:
-                log.debug("%s does not dial back: %s", link.peer, answer.statusText)
+                log.debug("dial-back failed", peer=link.peer, reason=answer.statusText)
                 return None
 
     async def _answer(self, link: Link, stream: "INetStream") -> None:
@@ -131,7 +131,7 @@ class AutoNat:
                 await swarm.upgrader.upgrade_security(raw, True, ID.from_base58(peer))
             return True
         except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
-            log.debug("%s does not answer at %s: %s", peer, address, error)
+            log.debug("cannot dial back", peer=peer, address=str(address), reason=str(error))
             return False
         finally:
             if raw is not None:

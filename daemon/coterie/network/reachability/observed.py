@@ -7,13 +7,13 @@ one that shows everybody another port is `symmetric`, and nobody but the one who
 `AddressObservers` asks by identify. The library asks each peer once, and never again where no answer came in time.
 """
 
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address, ip_network
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 from libp2p.identity.identify.identify import ID as IDENTIFY
 from libp2p.identity.identify.pb.identify_pb2 import Identify
@@ -29,7 +29,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 SIGHTING_S_MAX: Final = 3600.0
 SIGHTINGS_MAX: Final = 64
@@ -140,7 +140,7 @@ class AddressObservers:
         try:
             self._send.send_nowait(link)
         except trio.WouldBlock:
-            log.debug("%s is not asked where it sees us: too many are", link.peer)
+            log.debug("observed address query skipped: too many in progress", peer=link.peer)
 
     async def _ask(self, link: Link) -> None:
         for _ in range(QUESTIONS_MAX):
@@ -149,7 +149,7 @@ class AddressObservers:
                     self._note(link, endpoint)
                 return
             except (StreamBroken, BadMessage) as error:
-                log.debug("%s does not say where it sees us: %s", link.peer, error)
+                log.debug("observed address query failed", peer=link.peer, reason=str(error))
             with trio.move_on_after(RETRY_S):
                 await link.connection.event_closed.wait()
                 return

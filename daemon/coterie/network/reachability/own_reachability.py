@@ -1,9 +1,9 @@
 """Finds out how the world outside of our own networks sees us, and whether it can dial us."""
 
-import logging
 from dataclasses import dataclass
 from typing import Final
 
+import structlog
 import trio
 from libp2p.network.connection.swarm_connection import SwarmConn
 from libp2p.rcmgr import Direction
@@ -18,7 +18,7 @@ from coterie.network.report import NatReport, NatType, Reachable
 from coterie.network.transport.carriers import layers
 from coterie_protocols.identity import PeerId
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 LOOK_INTERVAL_S: Final = 2.0
 SETTLE_S: Final = 1.0
@@ -103,7 +103,7 @@ class Reachability:
                     nursery.start_soon(self._ask, link)
             self._announce()
             if self.reachable != before:
-                log.info("others can dial us: %s", self.reachable)
+                log.info("reachability changed", reachable=self.reachable)
                 self.changed.set()
                 self.changed = trio.Event()
             await trio.sleep(LOOK_INTERVAL_S)

@@ -1,6 +1,5 @@
 """Asks services outside for the address from which our connections come; no single one of them is believed."""
 
-import logging
 import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -13,6 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import h11
 import httpx
+import structlog
 import trio
 
 from coterie.network.addresses import is_global
@@ -31,7 +31,7 @@ RECEIVED_BYTES_MAX: Final = 4096
 HTTPS_PORT: Final = 443
 
 IpAddress = IPv4Address | IPv6Address
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ async def vote(services: Sequence[str], family: Family, ask: Ask, rng: Random) -
         try:
             votes.votes[await ask(service, family)] += 1
         except NoAnswer as error:
-            log.debug("%s does not tell our IPv%d address: %s", service, family.version, error)
+            log.debug("public IP lookup failed", service=str(service), ip_version=family.version, reason=str(error))
         if votes.winner():
             break
     return votes

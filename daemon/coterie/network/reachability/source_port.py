@@ -5,11 +5,11 @@ for those that we hope to receive, too, and a hole that we punch leads to where 
 another port, as after a dial that failed, can't tell what the gateway makes of ours.
 """
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import structlog
 import trio
 from libp2p.peer.id import ID
 from libp2p.rcmgr import Direction
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from libp2p.host.basic_host import BasicHost
     from libp2p.network.swarm import Swarm
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 Source = tuple[str, int]
 
@@ -98,4 +98,4 @@ class CallingAgain:
             with trio.move_on_after(CALL_S_MAX):
                 await self._swarm.dial_addr(address, ID.from_base58(link.peer), source)
         except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
-            log.debug("%s can't be called from the port on which we listen: %r", link.peer, error)
+            log.debug("cannot dial from the listening port", peer=link.peer, reason=repr(error))

@@ -6,10 +6,10 @@ Both sides dial each other at the same moment, from the ports on which they list
 the answer to what went out. Who was called through the relay begins, and measures how long a message takes.
 """
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+import structlog
 import trio
 from libp2p.peer.id import ID
 from libp2p.relay.circuit_v2.pb.dcutr_pb2 import HolePunch
@@ -26,7 +26,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 DCUTR_PROTOCOL: Final = "/libp2p/dcutr"
 ADDRESSES_MAX: Final = 8
@@ -56,7 +56,7 @@ class Punching:
             await write_message(stream, HolePunch(type=HolePunch.SYNC), ANSWER_S_MAX)
             await finish(stream)
         except (StreamBroken, BadMessage) as error:
-            log.debug("%s does not punch a hole: %s", link.peer, error)
+            log.debug("hole punching failed", peer=link.peer, reason=str(error))
             await abandon(stream)
             return
         await trio.sleep(one_way_s)
@@ -99,7 +99,7 @@ class Punching:
             try:
                 await dial(address, peer, source)
             except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
-                log.debug("no way to %s at %s yet: %r", peer, address, innermost(error))
+                log.debug("hole punching dial failed", peer=peer, address=str(address), reason=repr(innermost(error)))
                 await trio.sleep(RETRY_S)
             else:
                 done.cancel()

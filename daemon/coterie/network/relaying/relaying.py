@@ -3,13 +3,13 @@
 `RelayedConnections` replaces relayed connections: by a direct one, or by a new relayed one before the relay ends it.
 """
 
-import logging
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain, repeat
 from typing import Final
 
+import structlog
 import trio
 from libp2p.peer.id import ID
 from libp2p.rcmgr import Direction
@@ -28,7 +28,7 @@ from coterie.network.report import RelayReport
 from coterie.network.transport.carriers import Circuit, circuit_of
 from coterie_protocols.identity import PeerId
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 SETTLE_S: Final = 1.0
 """The age of a connection at which the peers have told each other their addresses."""
@@ -120,7 +120,7 @@ class RelayedConnections:
         if not link.leaving:
             self._searches.pop(link.peer, None)
         await self._retire(link)
-        log.debug("a relayed connection to %s is over: %s", link.peer, circuit)
+        log.debug("relayed connection ended", peer=link.peer, circuit=str(circuit))
 
     async def _seek_direct_way(self, link: Link) -> None:
         """Tries again and again, until cancelled. A peer's search goes on where the last connection left it."""
@@ -146,7 +146,7 @@ class RelayedConnections:
         try:
             await self._node.dialler.direct(address, peer)
         except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
-            log.debug("no direct way to %s at %s: %r", peer, address, innermost(error))
+            log.debug("direct dial failed", peer=peer, address=str(address), reason=repr(innermost(error)))
         else:
             done.cancel()
 
@@ -156,7 +156,7 @@ class RelayedConnections:
             with trio.fail_after(self._node.settings.relayed_dial_timeout_s):
                 await self._circuits.dial(circuit.address, ID.from_base58(peer))
         except Exception as error:  # noqa: BLE001 - as above
-            log.debug("no new circuit to %s: %r", peer, error)
+            log.debug("cannot renew the circuit", peer=peer, reason=repr(error))
 
     def _is_replaced(self, link: Link) -> bool:
         """Does a direct connection to the peer stand, or a newer one than this?"""

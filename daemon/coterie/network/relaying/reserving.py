@@ -1,10 +1,10 @@
 """Keeping a place at one or two relays while nobody can dial us, so that others can reach us through them."""
 
-import logging
 from collections.abc import Iterable, Mapping
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 from libp2p.rcmgr import Direction
 from libp2p.relay.circuit_v2.pb.circuit_pb2 import HopMessage, Status
@@ -22,7 +22,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 RELAYS_MAX: Final = 2
 """The relays that we use: one of two may go down unnoticed by peers that are connected to us through the other."""
@@ -113,7 +113,7 @@ class Reserving:
             if answer.status != Status.OK:
                 raise StreamBroken(f"it says {name_of(answer.status)}")
         except (StreamBroken, BadMessage) as error:
-            log.debug("%s does not relay for us: %s", link.peer, error)
+            log.debug("relay reservation failed", relay=link.peer, reason=str(error))
             await abandon(stream)
             self._refuse(link.peer)
             return None

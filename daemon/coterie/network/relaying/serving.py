@@ -1,11 +1,11 @@
 """Being a relay: peers that nobody can dial are reached through us, a limited number, each within its limit."""
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
+import structlog
 import trio
 from libp2p.relay.circuit_v2.pb.circuit_pb2 import HopMessage, Reservation, Status, StopMessage
 
@@ -38,7 +38,7 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 Refusal = Literal["no reservation", "too many"]
 
@@ -197,9 +197,9 @@ class RelayServing:
             answer = await read_message(stream, StopMessage, ANSWER_S_MAX)
             if answer.status == Status.OK:
                 return stream
-            log.debug("%s takes no connection of %s: %s", link.peer, source, name_of(answer.status))
+            log.debug("destination rejected the circuit", peer=link.peer, source=source, status=name_of(answer.status))
         except (StreamBroken, BadMessage) as error:
-            log.debug("%s cannot be reached for %s: %s", link.peer, source, error)
+            log.debug("cannot reach the circuit destination", peer=link.peer, source=source, reason=str(error))
         await abandon(stream)
         return None
 
@@ -231,7 +231,7 @@ async def join(one: "INetStream", other: "INetStream", limit: CircuitLimit) -> N
                 left_bytes -= len(data)
                 await write(target, data, ANSWER_S_MAX)
             except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the end
-                log.debug("a circuit ended: %r", error)
+                log.debug("circuit ended", reason=repr(error))
                 break
         done.cancel()
 

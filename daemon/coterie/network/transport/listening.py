@@ -4,11 +4,11 @@ In place of the library's listener, which makes three tasks of each connection b
 """
 
 import errno
-import logging
 import socket
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import trio
 from libp2p.abc import IListener
 from libp2p.io.exceptions import ConnectionClosedError
@@ -21,7 +21,7 @@ from coterie.network.transport.admission import HostAdmission
 if TYPE_CHECKING:
     from libp2p.io.abc import ReadWriteCloser
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 BACKLOG: Final = 128
 HANDSHAKE_S_MAX: Final = 15.0
@@ -90,7 +90,7 @@ class TcpListener(IListener):
                     except OSError as error:
                         if self._open.cancel_called:
                             return  # somebody came in the very turn in which the socket was closed
-                        log.warning("cannot take a connection: %s", error)
+                        log.warning("cannot accept a connection", reason=str(error))
                         await trio.sleep(SCARCITY_PAUSE_S if error.errno in _SCARCE else 0)
                         continue
                     if objection := self._admission.objection(host, trio.current_time()):
@@ -109,7 +109,7 @@ class TcpListener(IListener):
             try:
                 await self._greet(await self._wrapped(connection))
             except ConnectionClosedError as error:
-                log.debug("a connection ended before the handshake: %s", error)
+                log.debug("connection closed before the handshake", reason=str(error))
             finally:
                 self._handshakes.pop(patience, None)
 

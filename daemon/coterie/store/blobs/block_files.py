@@ -1,7 +1,6 @@
 """The port `Blocks`: blocks are cut out of the files of blobs on demand, by an index of their places."""
 
 import hashlib
-import logging
 import sqlite3
 from collections.abc import Iterable
 from contextlib import suppress
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 import libipld
+import structlog
 import trio
 
 from coterie.store.blobs.file_blobs import FileBlobs
@@ -18,7 +18,7 @@ from coterie_protocols.encoding import Cid, cid_of_blob
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX, DagLink
 from coterie_protocols.formats.unixfs import LEAF_BYTES, FileTree
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 BLOCKS_MAX: Final = 1 << 20
 """Leaves of 256 GiB of blobs, in about 120 MB. Beyond it the table is begun anew."""
@@ -80,7 +80,7 @@ class BlockIndex:
                 table.execute(_TABLE)
             except sqlite3.Error as error:
                 table.close()
-                log.warning("the index of blocks is made anew: %s", error)
+                log.warning("rebuilding the block index", reason=str(error))
                 with suppress(OSError):
                     self._file.unlink(missing_ok=True)
             else:
@@ -89,7 +89,7 @@ class BlockIndex:
 
     def _renew(self, error: sqlite3.Error) -> None:
         """A disk that is full or broken is told of by those who need it; this table goes on in memory."""
-        log.warning("the index of blocks is kept in memory from now on: %s", error)
+        log.warning("falling back to an in-memory block index", reason=str(error))
         self._table.close()
         self._table = _in_memory()
 

@@ -3,7 +3,6 @@
 A gateway that has lost its mappings says so to everybody around, at once and unasked: `hear_restarts` listens.
 """
 
-import logging
 import socket as stdlib_socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -11,6 +10,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+import structlog
 import trio
 
 from coterie.network.addresses import parts_of
@@ -34,7 +34,7 @@ from coterie.network.report import MappingProtocol, MappingReport
 from coterie.network.settings import NetworkSettings
 from coterie_protocols.errors import BadMessage
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 ALL_HOSTS: Final = "224.0.0.1"
 CLIENT_PORT: Final = 5350
@@ -120,7 +120,7 @@ class PortForwarding:
             while True:
                 mappers = self._mappers(gateway)
                 self._refusal = "; ".join([f"{each.protocol} {await self._forward_by(each, port)}" for each in mappers])
-                log.info("the gateway %s forwards no port to us: %s", gateway.host, self._refusal)
+                log.info("port mapping failed", gateway=str(gateway.host), reason=self._refusal)
                 await self._until_restart(self._settings.gateway_retry_s)
 
     async def _forward_by(self, mapper: Mapper, port: int) -> str:
@@ -147,7 +147,7 @@ class PortForwarding:
         outside = f"/ip4/{forwarded.host}/tcp/{forwarded.outside_port}"
         self._addresses.put("mapped", (outside,), f"by {protocol}")
         if before is None or before.forwarded.outside_port != forwarded.outside_port:
-            log.info("the gateway forwards %s to us, by %s", outside, protocol)
+            log.info("port mapped", address=outside, protocol=protocol)
 
     def _left_s(self) -> float:
         return self._open.ends_at - trio.current_time() if self._open else 0.0
@@ -217,7 +217,7 @@ async def hear_restarts(gateway: DefaultGateway, heard: Callable[[int], None]) -
             socket.setsockopt(trio.socket.IPPROTO_IP, trio.socket.IP_ADD_MEMBERSHIP, group)
             await socket.bind((ALL_HOSTS, CLIENT_PORT))
         except OSError as error:
-            log.debug("cannot listen to announcements of the gateway: %s", error)
+            log.debug("cannot listen for gateway announcements", reason=str(error))
             return
         while True:
             data, sender = await socket.recvfrom(ANSWER_BYTES_MAX + 1)

@@ -1,6 +1,5 @@
 """The common part of the protocols for mapping ports: their interface, and how and when a gateway is asked."""
 
-import logging
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -8,13 +7,14 @@ from ipaddress import IPv4Address
 from random import Random
 from typing import Final, Protocol, TypeVar
 
+import structlog
 import trio
 
 from coterie.network.report import MappingProtocol
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.errors import BadMessage
 
-log = logging.getLogger(__name__)
+log = structlog.get_logger(__name__)
 
 UDP_PORT: Final = 5351
 """The port on which gateways listen for PCP and for NAT-PMP alike (RFC 6887, section 19.4)."""
@@ -95,7 +95,7 @@ class GatewayLine:
             try:
                 return decode_untrusted(data)
             except BadMessage as error:
-                log.debug("from the gateway: %s", error)
+                log.debug("invalid message from the gateway", reason=str(error))
 
 
 @asynccontextmanager
