@@ -40,7 +40,7 @@ HISTORY: Final = (
     "scheduling.state.",
     "scheduling.run",
     "scheduling.occasions.",
-    "scheduling.workflow_starter.WorkflowStarter._passed",  # the last 10,000
+    "bounded_cache.",  # grows until it reaches its limit
 )
 """The clock has all that ever happened, and the state a summary of each run, also by its schedule."""
 

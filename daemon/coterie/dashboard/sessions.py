@@ -2,9 +2,11 @@
 
 import hmac
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import trio
+
+from coterie_protocols.bounded_cache import BoundedCache
 
 TOKEN_S: Final = 300.0
 """A token that nobody has used by then opens nothing. Over ssh a tunnel has to be made first."""
@@ -34,25 +36,24 @@ class Sessions:
     def __init__(self, draw: Callable[[], str], now: Callable[[], float]) -> None:
         self._draw = draw
         self._now = now
-        self._tokens: dict[str, _Token] = {}
-        self._values: dict[str, str] = {}
+        self._tokens = BoundedCache[str, _Token](TOKENS_MAX, lru=False)
+        self._values = BoundedCache[str, str](SESSIONS_MAX, lru=False)
 
     def token(self) -> str:
         """A new token."""
         token = self._draw()
-        self._tokens[token] = _Token(self._now() + TOKEN_S, trio.Event())
-        _keep_newest(self._tokens, TOKENS_MAX)
+        self._tokens.put(token, _Token(self._now() + TOKEN_S, trio.Event()))
         return token
 
     def begin(self, token: str) -> Session | None:
         """The session that a token opens; the token is used up."""
-        known = self._tokens.pop(token, None)
+        known = self._tokens.get(token)
+        self._tokens.discard(token)
         if known is None or known.expires_at <= self._now():
             return None
         known.used.set()
         session = Session(self._draw(), self._draw())
-        self._values[session.cookie] = session.value
-        _keep_newest(self._values, SESSIONS_MAX)
+        self._values.put(session.cookie, session.value)
         return session
 
     async def wait_until_used(self, token: str) -> None:
@@ -64,8 +65,3 @@ class Sessions:
         """Do these two belong to one session?"""
         known = self._values.get(cookie)
         return known is not None and hmac.compare_digest(known.encode(), value.encode())
-
-
-def _keep_newest(kept: dict[str, Any], count: int) -> None:
-    while len(kept) > count:
-        del kept[next(iter(kept))]

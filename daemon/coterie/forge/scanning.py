@@ -16,6 +16,7 @@ from coterie.forge.api import GitHubApi
 from coterie.forge.by_graphql import ByGraphQL
 from coterie.forge.by_rest import ByRest
 from coterie.forge.found import File, Found, FoundRepository, FoundWorkflow, Source, may_have_tags
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.workflow.tags import WorkflowTags, read_tags_untrusted
 
 WHOLE_S: Final = 3600.0
@@ -32,7 +33,7 @@ _CLOSED: Final = (200, 400, 403, 404)
 class KnownTags:
     """The tags of all files that were read, by the ids of their contents; None for a file without any."""
 
-    by_oid: dict[str, WorkflowTags | None] = field(default_factory=dict[str, WorkflowTags | None])
+    by_oid: BoundedCache[str, WorkflowTags | None] = field(default_factory=lambda: BoundedCache(KNOWN_MAX, lru=False))
 
     async def read(self, oid: str, content: bytes) -> None:
         """Reads the tags of a file."""
@@ -40,9 +41,7 @@ class KnownTags:
         if may_have_tags(content):
             tags = await trio.to_thread.run_sync(read_tags_untrusted, content)
             tags = tags if tags.tags or tags.unknown else None
-        if len(self.by_oid) >= KNOWN_MAX:
-            self.by_oid.clear()
-        self.by_oid[oid] = tags
+        self.by_oid.put(oid, tags)
 
 
 class Scanner:
@@ -144,6 +143,6 @@ class Scanner:
                 except ApiError as error:
                     return Found(repository, tuple(workflows), error.message)
                 await self._known.read(file.oid, content)
-            if tags := self._known.by_oid[file.oid]:
+            if tags := self._known.by_oid.get(file.oid):
                 workflows.append(FoundWorkflow(file.path, file.oid, tags))
         return Found(repository, tuple(workflows))

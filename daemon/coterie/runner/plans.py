@@ -8,6 +8,7 @@ from typing import Final
 
 from coterie.ports.blobs import Blobs
 from coterie.runner.runs.workflow_instance import RunValues
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Placement, RunFacts
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
@@ -41,17 +42,15 @@ class Plans:
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
-        self._kept: dict[Cid, KnownPlan] = {}  # the one that was read last stands last
+        self._kept = BoundedCache[Cid, KnownPlan](KEPT_MAX, max_weight=KEPT_BYTES_MAX)
 
     def read(self, cid: Cid) -> KnownPlan:
         """The plan in a blob that is here. Raises BadMessage."""
-        plan = self._kept.pop(cid, None)
+        plan = self._kept.get(cid)
         if plan is None:
             data = self._blobs.content(cid)
             plan = KnownPlan(decode_submission_untrusted(data), len(data))
-        self._kept[cid] = plan
-        while len(self._kept) > KEPT_MAX or sum(each.size for each in self._kept.values()) > KEPT_BYTES_MAX:
-            del self._kept[next(iter(self._kept))]
+            self._kept.put(cid, plan, plan.size)
         return plan
 
 

@@ -4,7 +4,6 @@ import hashlib
 import heapq
 import sqlite3
 import zlib
-from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from itertools import takewhile
@@ -14,6 +13,7 @@ from coterie.store.coverage import Chain, EventPlace, covered, wanted
 from coterie.store.errors import damaged, failures_of
 from coterie.store.event_packing import pack, shared_words, unpack
 from coterie.store.store_file import StoreFile
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.event import Event, Header, ShortFrontier, ShortTip, decode_event_untrusted
 from coterie_protocols.encoding import Cid, event_cid, event_digest
 from coterie_protocols.errors import BadMessage
@@ -49,7 +49,7 @@ class EventTables:
         """Begins with what is stored now."""
         self._clock = object()
         """Another one after another clock has taken the place of this one."""
-        self._headers: OrderedDict[Cid, Header] = OrderedDict()
+        self._headers = BoundedCache[Cid, Header](HEADERS_MAX)
         self._chains: dict[int, Chain] | None = None  # as stored now; dropped by every append
         self._words: dict[int, bytes] = {}  # by chain
         self._count = self._file.integer(f"SELECT count(*) FROM {self._event}")
@@ -77,7 +77,7 @@ class EventTables:
             self._count += added
             self._ends, self._chains = ends, None
         for event in events[-HEADERS_MAX:]:
-            self._keep_header(event.header)
+            self._headers.put(event.header.cid, event.header)
 
     def _new_rows(
         self, events: Iterable[Event], ends: dict[Cid, _End]
@@ -137,12 +137,11 @@ class EventTables:
         """The header of a stored event."""
         known = self._headers.get(cid)
         if known is not None:
-            self._headers.move_to_end(cid)
             return known
         event = self.event(cid)
         if event is None:
             return None
-        self._keep_header(event.header)
+        self._headers.put(event.header.cid, event.header)
         return event.header
 
     def event(self, cid: Cid) -> Event | None:
@@ -261,12 +260,6 @@ class EventTables:
         if event.cid != cid:
             raise damaged(self._file.path, f"event {cid} has other bytes than were written")
         return event
-
-    def _keep_header(self, header: Header) -> None:
-        self._headers[header.cid] = header
-        self._headers.move_to_end(header.cid)
-        while len(self._headers) > HEADERS_MAX:
-            self._headers.popitem(last=False)
 
 
 def _take(rows: Iterator[tuple[int, bytes]], after: int, bytes_max: int) -> tuple[int, list[bytes]]:

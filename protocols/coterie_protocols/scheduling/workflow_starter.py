@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Cancel, Occasion, RunId, Submit
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.identity import PeerId
@@ -83,7 +84,7 @@ class WorkflowStarter:
     candidates: Candidates
     due: dict[Occasion, _Due] = field(default_factory=dict[Occasion, _Due])
     _pages: dict[tuple[str, str, str], _Page] = field(default_factory=dict[tuple[str, str, str], _Page])
-    _passed: dict[Occasion, None] = field(default_factory=dict[Occasion, None])
+    _passed: BoundedCache[Occasion, None] = field(default_factory=lambda: BoundedCache(PASSED_MAX))
     _listening: list[Registration] = field(default_factory=list[Registration])
     """The workflows that runs may start."""
     _read_for: Mapping[str, Registration] | None = None
@@ -129,9 +130,7 @@ class WorkflowStarter:
     def _pass(self, occasion: Occasion) -> None:
         """Drops an occasion, and remembers it: else new events of a run would bring it up again."""
         del self.due[occasion]
-        self._passed[occasion] = None
-        if len(self._passed) > PASSED_MAX:
-            del self._passed[next(iter(self._passed))]
+        self._passed.put(occasion, None)
 
     # -- whose turn it is -----------------------------------------------------------------------------------------
 

@@ -197,11 +197,14 @@ def test_documents_are_kept_once_and_only_under_their_own_hash(journal: SqliteJo
         assert {record.document for record in again.unfinished()} == {document}
 
 
-def test_documents_are_remembered_within_a_limit(
-    journal: SqliteJournal, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def small_caches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_executions, "DOCUMENT_BYTES_MAX", 1_000)
     monkeypatch.setattr(journal_executions, "NUMBERS_MAX", 3)
+
+
+@pytest.mark.usefixtures("small_caches")  # set up before `journal`, which reads the limits
+def test_documents_are_remembered_within_a_limit(journal: SqliteJournal, path: Path) -> None:
     for number in range(10):
         journal.create(accepted(number, document=bytes([number]) * 300, plan_hash=f"hash {number}"))
     for number in range(10):

@@ -11,6 +11,8 @@ from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.views import FailureView
 from coterie.cluster.views import JobView, RunView, StepView
 from coterie.formats.humanize import one_line
+from coterie_protocols.backoff import increase_backoff
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import UserError
 
 REMEMBERED_MAX: Final = 1024
@@ -35,7 +37,7 @@ class Failures:
     def __init__(self, daemon: Daemon, logs: LogPages) -> None:
         self._daemon = daemon
         self._logs = logs
-        self._found: dict[str, FailureView] = {}
+        self._found = BoundedCache[str, FailureView](REMEMBERED_MAX, lru=False)
         self._open: dict[str, _Search] = {}
 
     async def look_into(self, runs: Iterable[RunView]) -> None:
@@ -44,7 +46,7 @@ class Failures:
         wanted = [run for run in runs if not self.is_known(run) and self._is_due(run.run, now)]
         for run in wanted:
             last = self._open.pop(run.run, None)
-            pause_s = AGAIN_S if last is None else min(last.pause_s * 2, AGAIN_S_MAX)
+            pause_s = increase_backoff(last.pause_s if last else 0.0, AGAIN_S, AGAIN_S_MAX)
             self._open[run.run] = _Search(now + pause_s, pause_s)
         with trio.move_on_after(WAIT_S):
             async with trio.open_nursery() as nursery:
@@ -76,14 +78,12 @@ class Failures:
         records = await self._daemon.steps(run.run, False)
         failure = diagnose_failure(find_failed_jobs(run)[0], records)
         if failure.step is not None:
-            self._found[run.run] = _to_view(failure, await self._log_line(run, failure.job, failure.step))
+            self._found.put(run.run, _to_view(failure, await self._log_line(run, failure.job, failure.step)))
         elif run.ended_at is not None and not any(record.missing for record in records):
-            self._found[run.run] = _to_view(failure)  # it failed before its first step
+            self._found.put(run.run, _to_view(failure))  # it failed before its first step
         else:
             return
         self._open.pop(run.run, None)
-        if len(self._found) > REMEMBERED_MAX:
-            del self._found[next(iter(self._found))]
 
     async def _log_line(self, run: RunView, job: JobView, step: StepView) -> int | None:
         try:

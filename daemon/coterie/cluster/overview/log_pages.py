@@ -20,6 +20,7 @@ from coterie.cluster.overview.views import LogLinesView, LogMatchesView
 from coterie.cluster.views import JobView, StepView
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.peer.serving import closing
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, names_like
 
 INDEXES_MAX: Final = 32
@@ -70,7 +71,7 @@ class LogPages:
         self._daemon = daemon
         self._is_here = is_here
         self._titles_of = titles_of
-        self._known: dict[_Wanted, _Known] = {}
+        self._known = BoundedCache[_Wanted, _Known](INDEXES_MAX, lru=False)
 
     async def lines(self, run: str, job: str, attempt: int | None, first: int, count: int) -> LogLinesView:
         """`count` lines from `first` on, or from so many before the end. Raises NotFound, TryLater."""
@@ -140,9 +141,7 @@ class LogPages:
 
     async def _indexed(self, wanted: _Wanted, view: JobView) -> _Known:
         """Brings the index of a log up to all that is there by now."""
-        known = self._known.setdefault(wanted, _Known(LogIndex(wanted.prefix)))
-        if len(self._known) > INDEXES_MAX:
-            del self._known[next(iter(self._known))]
+        known = self._known.get(wanted) or self._known.put(wanted, _Known(LogIndex(wanted.prefix)))
         async with known.turn:
             if not known.is_whole:
                 is_over = view.ended_at is not None or (wanted.attempt or wanted.latest) < wanted.latest

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from coterie.ports.blobs import Blobs
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.known_contexts import complete_payload
 from coterie_protocols.workflow.model import Json, Trigger
@@ -36,7 +37,7 @@ class Listeners:
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
-        self._known: dict[Cid, Listener] = {}
+        self._known = BoundedCache[Cid, Listener](KNOWN_MAX, lru=False)
 
     def knows(self, cid: Cid) -> bool:
         """Was the workflow in a blob read before?"""
@@ -44,10 +45,9 @@ class Listeners:
 
     def read(self, cid: Cid) -> Listener:
         """Reads what the workflow in a blob listens to. Raises BadMessage, UnplannableWorkflow."""
-        if cid not in self._known:
+        listener = self._known.get(cid)
+        if listener is None:
             workflow = decode_registration_untrusted(self._blobs.content(cid))
             listener = Listener(workflow.file, workflow.git, triggers_in(workflow.file, workflow.text))
-            if len(self._known) >= KNOWN_MAX:
-                del self._known[next(iter(self._known))]
-            self._known[cid] = listener
-        return self._known[cid]
+            self._known.put(cid, listener)
+        return listener

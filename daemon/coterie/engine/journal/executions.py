@@ -1,6 +1,5 @@
 """Looks executions up: by id, by prefix, by key, by what state they are in."""
 
-from collections import OrderedDict
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -10,6 +9,7 @@ from coterie.engine.journal.file import JournalFile, Row
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.journal.rows import EXECUTIONS, PUT_EXECUTION, PUT_SUBMISSION, execution_record, execution_values
 from coterie.engine.journal.rows import json_text as _json
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, UserError
 
 PREFIX_CHARS_MIN: Final = 4
@@ -32,9 +32,8 @@ class ExecutionRecords:
 
     def __init__(self, file: JournalFile) -> None:
         self._file = file
-        self._numbers: dict[str, int] = {}
-        self._documents: OrderedDict[str, bytes] = OrderedDict()
-        self._document_bytes = 0
+        self._numbers = BoundedCache[str, int](NUMBERS_MAX, lru=False)
+        self._documents = BoundedCache[str, bytes](max_weight=DOCUMENT_BYTES_MAX)
 
     def number(self, id_: str) -> int:
         """The number under which the rows of an execution are kept. Raises NotFound."""
@@ -44,7 +43,7 @@ class ExecutionRecords:
         row = self._file.one("SELECT number FROM execution WHERE id = ?", (id_,))
         if row is None:
             raise _unknown(id_)
-        self._remember(id_, int(row[0]))
+        self._numbers.put(id_, int(row[0]))
         return int(row[0])
 
     def add(self, record: ExecutionRecord) -> int:
@@ -65,12 +64,12 @@ class ExecutionRecords:
 
     def added(self, record: ExecutionRecord, number: int) -> None:
         """Notes an added execution; call it when the transaction of `add` is durable."""
-        self._remember(record.id, number)
-        self._keep_document(record.plan_hash, record.document)
+        self._numbers.put(record.id, number)
+        self._documents.put(record.plan_hash, record.document, len(record.document))
 
     def forget(self, id_: str) -> None:
         """The execution is gone."""
-        self._numbers.pop(id_, None)
+        self._numbers.discard(id_)
 
     def get(self, id_: str) -> ExecutionRecord:
         """One execution. Raises NotFound."""
@@ -155,22 +154,8 @@ class ExecutionRecords:
         if document is None:
             row = self._file.one("SELECT document FROM plan WHERE hash = ?", (plan_hash,))
             document = b"" if row is None else bytes(row[0])
-            self._keep_document(plan_hash, document)
-        else:
-            self._documents.move_to_end(plan_hash)
+            self._documents.put(plan_hash, document, len(document))
         return document
-
-    def _keep_document(self, plan_hash: str, document: bytes) -> None:
-        if plan_hash not in self._documents:
-            self._documents[plan_hash] = document
-            self._document_bytes += len(document)
-        while self._document_bytes > DOCUMENT_BYTES_MAX:
-            self._document_bytes -= len(self._documents.popitem(last=False)[1])
-
-    def _remember(self, id_: str, number: int) -> None:
-        if len(self._numbers) >= NUMBERS_MAX:
-            self._numbers.clear()
-        self._numbers[id_] = number
 
 
 def _unknown(id_: str) -> NotFound:

@@ -1,7 +1,6 @@
 """Plans workflows for their executions, and keeps the plans that were used last."""
 
 import json
-from collections import OrderedDict
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
@@ -16,6 +15,7 @@ from coterie.engine.planning.spec_document import spec_from_json, spec_to_bytes
 from coterie.engine.planning.spec_values import InvalidSpec
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie.engine.template_checks import may_name_steps, reference_problems
+from coterie_protocols.bounded_cache import BoundedCache
 
 PLANS_MAX: Final = 64
 
@@ -35,8 +35,8 @@ class Plans:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._plans: OrderedDict[str, Planned] = OrderedDict()
-        self._names: OrderedDict[bytes, str] = OrderedDict()  # of their plans, by the digests of documents
+        self._plans = BoundedCache[str, Planned](PLANS_MAX, lru=False)
+        self._names = BoundedCache[bytes, str](PLANS_MAX, lru=False)  # of their plans, by the digests of documents
 
     def of_document(self, document: Json) -> Planned:
         """The checked plan of a document; the same one again is only looked up. Raises InvalidWorkflow."""
@@ -44,9 +44,7 @@ class Plans:
         known = self._plans.get(self._names.get(digest, ""))
         if known is None:
             known = self.make(spec_from_json(document))
-            self._names[digest] = known.hash
-            if len(self._names) > PLANS_MAX:
-                self._names.popitem(last=False)
+            self._names.put(digest, known.hash)
         return known
 
     def make(self, spec: WorkflowSpec) -> Planned:
@@ -69,10 +67,7 @@ class Plans:
         return self._keep(Planned(spec, document, record.plan_hash, StepGraph.of_spec(spec)))
 
     def _keep(self, planned: Planned) -> Planned:
-        self._plans[planned.hash] = planned
-        if len(self._plans) > PLANS_MAX:
-            self._plans.popitem(last=False)
-        return planned
+        return self._plans.put(planned.hash, planned)
 
 
 def checked_plan(spec: WorkflowSpec, document: bytes | None = None) -> ExecutionPlan:

@@ -13,6 +13,7 @@ from coterie.engine.functions.readable import readable
 from coterie.engine.functions.values import json_or_document, kept, restored, restored_text
 from coterie.engine.journal.port import Journal
 from coterie.engine.model import Json
+from coterie_protocols.bounded_cache import BoundedCache
 
 Keeping = Literal["objects", "values", "documents"]
 """The ways to keep results. objects: as they are, in memory. values: so that equal ones can be made of the journal.
@@ -40,8 +41,7 @@ class Results:
         self._execution = execution
         self._keeping = keeping
         self._bytes_max = bytes_max
-        self._cached: dict[int, tuple[Any, int]] = {}
-        self.cached_bytes = 0
+        self.cache = BoundedCache[int, Any](max_weight=CACHED_BYTES_MAX, lru=False)
         self._unsaved: dict[int, bytes] = {}
         self._shared: dict[int, dict[int, Any]] = {}  # by map step
         self.objects: dict[int, Any] = {} if earlier is None else earlier.objects
@@ -98,7 +98,7 @@ class Results:
         """
         if position in self.objects:
             return self.objects[position]
-        value, _ = self._cached.get(position, (_UNKNOWN, 0))
+        value = self.cache.get(position, _UNKNOWN)
         if value is not _UNKNOWN:
             return value
         data = self._unsaved.get(position) or self.journal.result(self._execution, position)
@@ -137,16 +137,7 @@ class Results:
         return gathered
 
     def _remember(self, position: int, value: Any, size: int) -> None:
-        self._forget(position)
-        self._cached[position] = value, size
-        self.cached_bytes += size + _ENTRY_BYTES
-        while self.cached_bytes > CACHED_BYTES_MAX:
-            self._forget(next(iter(self._cached)))
-
-    def _forget(self, position: int) -> None:
-        known = self._cached.pop(position, None)
-        if known is not None:
-            self.cached_bytes -= known[1] + _ENTRY_BYTES
+        self.cache.put(position, value, size + _ENTRY_BYTES)
 
 
 class NeededResults(Mapping[str, Any]):

@@ -4,7 +4,6 @@ Reads a thousand rows at a time.
 """
 
 from array import array
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,9 +18,10 @@ from coterie.engine.journal.timeline import CHUNK_ROWS, StepTimes, Totals
 from coterie.engine.machine.step_graph import ExecutionSteps, StepGraph
 from coterie.engine.performing.plans import Planned
 from coterie.engine.pictures.timeline import Bar, timeline_svg, timeline_text
-from coterie.engine.service.reading import Reading, remember
+from coterie.engine.service.reading import Reading
 from coterie.engine.service.views import BarView, CriticalStep, MetricsView, StepMetrics, TimelineView, time_of
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.bounded_cache import BoundedCache
 
 MS: Final = 1000
 KEPT_MAX: Final = 16
@@ -97,7 +97,7 @@ class Measuring:
     def __init__(self, reading: Reading, journal: SqliteJournal) -> None:
         self._reading = reading
         self._journal = journal
-        self._known: OrderedDict[str, Measured] = OrderedDict()
+        self._known = BoundedCache[str, Measured](KEPT_MAX, lru=False)
 
     async def metrics(self, id_: str, start: int, limit: int) -> MetricsView:
         """Measures an execution; `by_step` has the steps of the plan from position `start` on. Raises NotFound."""
@@ -149,9 +149,7 @@ class Measuring:
             critical=tuple([_critical_step(planned, columns, position) for position in critical[-CRITICAL_MAX:]]),
             critical_ms=sum(columns.ran_ms(position) or 0 for position in critical),
         )
-        self._known.pop(record.id, None)
-        remember(self._known, record.id, measured, KEPT_MAX)
-        return measured
+        return self._known.put(record.id, measured)
 
 
 async def _work_ms(columns: Columns, planned: Planned, steps: ExecutionSteps, children: Mapping[int, range]) -> int:

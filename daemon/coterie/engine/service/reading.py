@@ -1,10 +1,9 @@
 """Reads executions: from the journal, and from those under way. Nothing here changes anything."""
 
-from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from pydantic_core import to_json
@@ -27,6 +26,7 @@ from coterie.engine.service.views import (
     StepView,
     time_of,
 )
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, UserError
 
 RUNNING_MAX: Final = 100
@@ -34,9 +34,6 @@ ASKS_MAX: Final = 100
 NOTABLE_MAX: Final = 256
 LARGE_DOCUMENT_BYTES: Final = 64 * 1024
 """A document of more than that is read in a thread."""
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class NoResult(UserError):
@@ -68,7 +65,7 @@ class Reading:
         self._journal = journal
         self._live = engine.submissions.live
         self._changed: dict[str, tuple[str, ...]] = {}
-        self._notable: OrderedDict[str, Notable] = OrderedDict()
+        self._notable = BoundedCache[str, Notable](NOTABLE_MAX, lru=False)
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
@@ -78,7 +75,7 @@ class Reading:
             if note.kind == "code-changed":
                 self._changed[live.record.id] = tuple(map(str, note.body["functions"]))
         if notes:
-            self._notable.pop(live.record.id, None)
+            self._notable.discard(live.record.id)
         if change is not None and change.state in RUN_ENDED:
             self._changed.pop(live.record.id, None)
 
@@ -247,7 +244,7 @@ class Reading:
                     expansions.append((note.position, int(note.body["first"]), len(note.body["items"])))
             known = Notable(code, tuple(expansions))
             if id_ not in self._live:
-                remember(self._notable, id_, known, NOTABLE_MAX)
+                self._notable.put(id_, known)
         return known
 
 
@@ -272,13 +269,6 @@ def step_view(steps: ExecutionSteps, row: StepRow) -> StepView:
 
 def _named(counts: Mapping[StepState, int]) -> dict[str, int]:
     return {str(state): count for state, count in counts.items()}
-
-
-def remember(cache: OrderedDict[K, V], key: K, value: V, most: int) -> None:
-    """Keeps `value`, and no more than `most` of them: the oldest goes."""
-    cache[key] = value
-    if len(cache) > most:
-        cache.popitem(last=False)
 
 
 def _dated(entry: Mapping[str, Json]) -> dict[str, Json]:

@@ -1,7 +1,6 @@
 """Steps that ask a language model at any OpenAI-compatible server: `type: ai`."""
 
 import json
-from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
 import httpx
@@ -13,6 +12,7 @@ from coterie.engine.steps.ai_answer import AiAnswer, Budget, Used, read_stream, 
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.steps.http import HttpClient, refusal, timeout_of
 from coterie.formats.quantities import PositiveDuration
+from coterie_protocols.bounded_cache import BoundedCache
 
 if TYPE_CHECKING:
     from coterie.engine.steps.executor import Services
@@ -114,7 +114,7 @@ class AiExecutor(StepExecutor[AiConfig]):
 
     def __init__(self, services: "Services") -> None:
         super().__init__(services)
-        self._used: OrderedDict[str, Used] = OrderedDict()
+        self._used = BoundedCache[str, Used](STEPS_REMEMBERED_MAX)
         self._thinking: set[str] = set()
 
     async def execute(self, call: StepCall[AiConfig]) -> Json:
@@ -124,16 +124,12 @@ class AiExecutor(StepExecutor[AiConfig]):
         headers = self._headers(call.config, call.idempotency_key)
         question = _ModelQuestion(client, call, headers, used, self._thinking)
         result = await question.answer()
-        self._used.pop(call.idempotency_key, None)
+        self._used.discard(call.idempotency_key)
         return result
 
     def _used_before(self, key: str) -> Used:
         """The usage of the step's earlier tries; lost with the engine, so a restart gives the step its budget anew."""
-        used = self._used.setdefault(key, Used())
-        self._used.move_to_end(key)
-        if len(self._used) > STEPS_REMEMBERED_MAX:
-            self._used.popitem(last=False)
-        return used
+        return self._used.get(key) or self._used.put(key, Used())
 
     def _headers(self, config: AiConfig, key: str) -> dict[str, str]:
         headers = {"Content-Type": "application/json", "Accept": "text/event-stream, application/json"}

@@ -13,6 +13,7 @@ from coterie.forge.hosts import Host, Owner, recognised
 from coterie.forge.reporting.reports import Commit
 from coterie.forge.reporting.senders import CheckRuns, Sender, Statuses
 from coterie.forge.tokens import Token, find_token, token_variables
+from coterie_protocols.bounded_cache import BoundedCache
 
 TOKENS_MAX: Final = 64
 
@@ -25,7 +26,7 @@ class Accounts:
     environment: Mapping[str, str]
     app: AppKey | None = None
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
-    _apis: dict[tuple[str, str], GitHubApi] = field(default_factory=dict[tuple[str, str], GitHubApi])
+    _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
     async def sender_for(self, owner: Owner, commit: Commit) -> Sender | None:
         """The way to report a commit; None if its repository is not one of `owner`. Raises UserError."""
@@ -49,8 +50,4 @@ class Accounts:
     def _api(self, host: Host, token: Token) -> GitHubApi:
         """The API for a token, which remembers answers and limits. Tokens of Apps change every hour."""
         key = host.name, token.digest
-        if key not in self._apis:
-            while len(self._apis) >= TOKENS_MAX:
-                del self._apis[next(iter(self._apis))]
-            self._apis[key] = GitHubApi(host, token, self.http)
-        return self._apis[key]
+        return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http))

@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 import trio
 
 from coterie.runner.service.http import HttpRequest, RequestRefused, Response, serve_strangers
+from coterie_protocols.bounded_cache import BoundedCache
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 """GitHub sends up to 25 MiB. What is refused here, the next look finds: strangers must not fill the memory."""
@@ -44,7 +45,7 @@ class Webhook:
     taken: int = 0
     refused: int = 0
     last_ms: int = 0
-    _known: dict[str, None] = field(default_factory=dict[str, None])
+    _known: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
     _waiting: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
     """The newest push of each repository that nobody has looked at yet."""
     _news: trio.Event = field(default_factory=trio.Event)
@@ -75,9 +76,7 @@ class Webhook:
         self.taken, self.last_ms = self.taken + 1, self.wall_ms()
         if delivery in self._known:
             return _ACCEPTED
-        self._known[delivery] = None
-        if len(self._known) > DELIVERIES_MAX:
-            del self._known[next(iter(self._known))]
+        self._known.put(delivery, None)
         if (request.headers.get("x-github-event") or request.headers.get("x-gitea-event")) == "push":
             self._take(bytes(body))
         return _ACCEPTED

@@ -7,6 +7,7 @@ from typing import Final
 from uuid import UUID
 
 from coterie.monitoring.pings.requests import Event
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.reruns import first_try
@@ -41,7 +42,7 @@ class ScheduledRuns:
     """Tells each sign once."""
 
     state: State
-    _seen: dict[tuple[RunId, Event], None] = field(default_factory=dict[tuple[RunId, Event], None])
+    _seen: BoundedCache[tuple[RunId, Event], None] = field(default_factory=lambda: BoundedCache(REMEMBERED_MAX))
 
     def sign(self, id_: RunId, now_ms: int) -> RunSign | None:
         """Looks at a run of which there are new events. Those that were cancelled say nothing: the service waits."""
@@ -52,9 +53,7 @@ class ScheduledRuns:
         occasion = (first_try(run, self.state).origin or run.origin).occasion
         if event is None or occasion is None or (id_, event) in self._seen:
             return None
-        self._seen[id_, event] = None
-        if len(self._seen) > REMEMBERED_MAX:
-            del self._seen[next(iter(self._seen))]
+        self._seen.put((id_, event), None)
         claimed_ms = (claim.header.time_ms for task in run.specs for claim in run.claims(task))
         begun_ms = min(claimed_ms, default=run.origin.submitted_ms)  # it may have waited long for a machine
         happened_ms = run.ended_ms(self.state.authority) or begun_ms

@@ -13,6 +13,7 @@ from coterie.network.bitswap.messages import PROTOCOL, BitswapMessage, Want, enc
 from coterie.network.messaging.framing import StreamBroken, finish, open_stream
 from coterie.network.node import Node
 from coterie.ports.network import Download, Unreachable
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.formats.protobuf import DagNode as FileNode
 from coterie_protocols.identity import PeerId
@@ -56,7 +57,7 @@ class Downloads:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._fetches: dict[PeerId, list[_Fetch]] = {}
-        self._sources: dict[PeerId, None] = {}
+        self._sources = BoundedCache[PeerId, None](SOURCES_MAX)
 
     def expects_blocks(self, peer: PeerId) -> bool:
         """Did we ask this peer for blocks? Some may still come after we have lost interest."""
@@ -94,7 +95,7 @@ class Downloads:
     async def file(self, root: bytes, peer: PeerId) -> AsyncGenerator[Download]:
         """A file of `peer`, once its first block has come; raises what `Exchange` says."""
         fetch = _Fetch(root, peer)
-        self._remember(peer)
+        self._sources.put(peer, None)
         self._fetches.setdefault(peer, []).append(fetch)
         stream: INetStream | None = None
         try:
@@ -157,12 +158,6 @@ class Downloads:
             return await open_stream(link.connection, PROTOCOL, self._node.settings.stream_open_timeout_s)
         except StreamBroken as error:
             raise Unreachable(f"{peer} does not speak bitswap: {error}") from error
-
-    def _remember(self, peer: PeerId) -> None:
-        self._sources.pop(peer, None)
-        self._sources[peer] = None
-        if len(self._sources) > SOURCES_MAX:
-            del self._sources[next(iter(self._sources))]
 
 
 def _told(failure: Exception) -> Exception:

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final
 
 from coterie.network.settings import NetworkSettings
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
 
 BUCKETS_MAX: Final = 4096
@@ -35,7 +36,7 @@ class Rates:
         """The default of `burst` is two seconds' worth."""
         self._per_s = per_s
         self._burst = per_s * _BURST_S if burst is None else burst
-        self._buckets: dict[str, _Bucket] = {}
+        self._buckets = BoundedCache[str, _Bucket](BUCKETS_MAX)
 
     def allow(self, who: str, now: float) -> bool:
         """Takes a token of `who` (a peer, say) at `now` (seconds of any steady clock); False if there is none."""
@@ -51,10 +52,7 @@ class Rates:
         bucket.tokens = max(0.0, bucket.tokens - tokens)
 
     def _bucket(self, who: str, now: float) -> _Bucket:
-        bucket = self._buckets.pop(who, None) or _Bucket(self._burst, now)
-        self._buckets[who] = bucket  # the least recently used comes first
-        if len(self._buckets) > BUCKETS_MAX:
-            del self._buckets[next(iter(self._buckets))]
+        bucket = self._buckets.get(who) or self._buckets.put(who, _Bucket(self._burst, now))
         bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._per_s)
         bucket.at = now
         return bucket
@@ -95,7 +93,7 @@ class HostAdmission:
         self._denied = Denied(settings.deny)
         self._hosts = Rates(settings.arrivals_per_s_max, settings.arrivals_at_once_max)
         self._unknown = Rates(settings.unknown_arrivals_per_s_max, settings.arrivals_at_once_max)
-        self._known: dict[str, None] = {}
+        self._known = BoundedCache[str, None](KNOWN_MAX)
 
     def objection(self, host: str, now: float) -> str:
         """The reason why no handshake is made with `host` (an IP address); empty if one is."""
@@ -110,10 +108,7 @@ class HostAdmission:
 
     def welcome(self, host: str) -> None:
         """A member came from there: it needs not compete with the rest of the world when it returns."""
-        self._known.pop(prefix := _prefix(host), None)
-        self._known[prefix] = None
-        if len(self._known) > KNOWN_MAX:
-            del self._known[next(iter(self._known))]
+        self._known.put(_prefix(host), None)
 
     def fine(self, host: str, now: float) -> None:
         """A peer that came from there had to be thrown out."""

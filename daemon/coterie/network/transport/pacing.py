@@ -16,6 +16,7 @@ from libp2p.stream_muxer.yamux import yamux
 
 from coterie.network.host.gating import Trust, TrustOf
 from coterie.network.settings import NetworkSettings
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
 
 FRAME_S: Final = 0.000_15
@@ -59,7 +60,7 @@ class Pacing:
         self._strangers = ProcessorBudget(settings.strangers_share, CROWD_BURST_S)
         self._crowd = ProcessorBudget(settings.neighbours_share, CROWD_BURST_S)
         self._share = settings.neighbour_share
-        self._neighbours: dict[PeerId, ProcessorBudget] = {}
+        self._neighbours = BoundedCache[PeerId, ProcessorBudget](NEIGHBOURS_MAX)
 
     def is_free(self, peer: PeerId) -> bool:
         """Members never wait."""
@@ -72,11 +73,7 @@ class Pacing:
         return self._strangers.spend(cost_s, now)
 
     def _budget_of(self, peer: PeerId) -> ProcessorBudget:
-        budget = self._neighbours.pop(peer, None) or ProcessorBudget(self._share)
-        self._neighbours[peer] = budget
-        if len(self._neighbours) > NEIGHBOURS_MAX:
-            del self._neighbours[next(iter(self._neighbours))]
-        return budget
+        return self._neighbours.get(peer) or self._neighbours.put(peer, ProcessorBudget(self._share))
 
 
 def cost_of_frame(header: bytes) -> float:
