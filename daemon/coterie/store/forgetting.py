@@ -72,7 +72,7 @@ class ForgettingTables(EventTables):
             connection.executemany(f"DELETE FROM {self._event} WHERE position = ?", [(each,) for each in events])
         self._count -= len(events)
         for event in events.values():
-            self._headers.pop(event.cid, None)
+            self._headers.discard(event.cid)
         return list(events.values())
 
     def _end_of(self, chain: int, seq: int) -> int:
