@@ -1,6 +1,6 @@
 """Many machines, one coterie, one process: founds it, lets faults and users loose, heals, and waits for peace."""
 
-import logging
+import logging  # noqa: TID251
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from random import Random

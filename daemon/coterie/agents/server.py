@@ -3,7 +3,7 @@
 Only `coterie mcp` imports it, since the protocol's library is an extra.
 """
 
-import logging
+import logging  # noqa: TID251 - sends library records to stderr
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial, wraps
 from importlib.metadata import version

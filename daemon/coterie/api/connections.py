@@ -3,7 +3,7 @@
 hypercorn's own are shielded from cancellation: a client that stops reading would hold up the daemon's exit for ever.
 """
 
-import logging
+import logging  # noqa: TID251 - Hypercorn takes a stdlib logger
 import socket
 from typing import Any, ClassVar, Final, cast
 

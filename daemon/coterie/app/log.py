@@ -5,7 +5,7 @@ alike, so that one format, one level and one rule for secrets hold. Call `config
 that import takes the handlers of the `libp2p` logger away and raises the level of others.
 """
 
-import logging
+import logging  # noqa: TID251 - routes structlog and library records to one handler
 import os
 import re
 import sys

@@ -1,7 +1,7 @@
 """Huey with SQLite (fsync on), two worker threads in this process; a chain by `then`, a fan-out by calls."""
 
 import json
-import logging
+import logging  # noqa: TID251
 import tempfile
 import threading
 import time

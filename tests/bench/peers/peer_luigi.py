@@ -1,7 +1,7 @@
 """Luigi with its local scheduler and one worker: a task is done when its output file is there (no fsync)."""
 
 import json
-import logging
+import logging  # noqa: TID251
 import tempfile
 import time
 from pathlib import Path

@@ -1,7 +1,7 @@
 """Parsl with two threads; it stores nothing."""
 
 import json
-import logging
+import logging  # noqa: TID251
 import os
 import tempfile
 import time

@@ -2,7 +2,7 @@
 
 import io
 import json
-import logging
+import logging  # noqa: TID251
 import os
 import subprocess
 import sys

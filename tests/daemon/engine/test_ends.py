@@ -1,7 +1,7 @@
 """Tests the ends of steps and programs: of those that hang, that exit, and whose own tasks are cancelled."""
 
 import asyncio  # noqa: TID251 - what steps of users run on
-import logging
+import logging  # noqa: TID251
 import signal
 import subprocess
 import sys

@@ -1,7 +1,7 @@
 """Messages reach doubles on this machine: signed, escaped for where they go, and without a secret in any answer."""
 
 import json
-import logging
+import logging  # noqa: TID251
 import socket
 from contextlib import asynccontextmanager
 

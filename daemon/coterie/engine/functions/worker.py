@@ -4,7 +4,7 @@ Started by `worker_pool.py`, perhaps with another interpreter than the engine's:
 little of this package. Its socket to the engine is descriptor 3; stdout and stderr are pipes that the engine reads.
 """
 
-import logging
+import logging  # noqa: TID251 - sets the level for the user's functions
 import os
 import signal
 import socket

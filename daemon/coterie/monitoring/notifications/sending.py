@@ -1,7 +1,7 @@
 """Sends a message to a target: to a webhook by a signed request, to all others by Apprise."""
 
 import json
-import logging
+import logging  # noqa: TID251 - filters httpx's logger
 import sys
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar

@@ -8,7 +8,7 @@ What is repaired, and what happens without it:
 - the library retries dials four times over; our keepers do that, with jitter
 """
 
-import logging
+import logging  # noqa: TID251 - silences py-libp2p's loggers
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
