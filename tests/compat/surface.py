@@ -1,6 +1,7 @@
-"""Lists what programs and scripts may rely on, one line each: commands, options, settings, Python names, routes.
+"""Lists the public interface, one item per line: commands, options, settings, Python names, routes and MCP tools.
 
-`python tests/compat/surface.py > tests/compat/surface-RELEASE.txt` writes the list of a release.
+`python tests/compat/surface.py > tests/compat/surface-RELEASE.txt` writes the list of a release. Remove the
+lines that the enums of `coterie.p2p` inherit from `str` and `Enum`, because they depend on the Python version.
 """
 
 import dataclasses
@@ -12,9 +13,12 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import click
+import trio
 import yaml
 
 import coterie
+import coterie.p2p
+from coterie.agents.server import build_server
 from coterie.api.routes.application import create_app
 from coterie.cli.main import coterie as program
 
@@ -47,6 +51,8 @@ def settings() -> Iterator[str]:
 def python_names() -> Iterator[str]:
     for name in coterie.__all__:
         yield from members(f"python coterie.{name}", getattr(coterie, name))
+    for name in coterie.p2p.__all__:
+        yield from members(f"python coterie.p2p.{name}", getattr(coterie.p2p, name))
     for module, name in CORE.items():
         value = getattr(importlib.import_module(f"coterie_protocols.{module}"), name)
         yield from members(f"python coterie_protocols.{module}.{name}", value)
@@ -105,8 +111,14 @@ def fields(schema, schemas, seen=()) -> Iterator[str]:
         yield from (f"{name}.{field}" for field in fields(value, schemas, seen))
 
 
+def list_mcp_tools() -> Iterator[str]:
+    for tool in trio.run(build_server(with_p2p=True).list_tools):
+        yield f"mcp {tool.name}"
+        yield from (f"mcp {tool.name}({name})" for name in tool.input_schema.get("properties", {}))
+
+
 def surface() -> set[str]:
-    return {*commands(program), *settings(), *python_names(), *routes()}
+    return {*commands(program), *settings(), *python_names(), *routes(), *list_mcp_tools()}
 
 
 if __name__ == "__main__":

@@ -1,5 +1,7 @@
 """Opens what a release stored: two daemons of one coterie and a local run, as their user left them."""
 
+import json
+import os
 import sqlite3
 import subprocess
 import sys
@@ -13,17 +15,31 @@ from support.real_daemon import Daemon, daemons, environment, until
 
 pytestmark = pytest.mark.daemons
 RELEASES = sorted(Path(__file__).parent.glob("data-*.tgz"))
+FIRST_FORMAT = [Path(__file__).with_name("data-8d7a38b.tgz")]
+"""Data from 0.1.0."""
+SECOND_FORMAT = [path for path in RELEASES if path not in FIRST_FORMAT]
+"""Data from 0.2.0 and later, which adds environments, tasks and repositories."""
 MADE_IN = "/tmp/coterie-compat"
 QUIET = {"public_network": False, "local_discovery": False, "port_mapping": False, "ipfs_nodes": [], "ip_services": []}
 
 
-@pytest.fixture(params=RELEASES, ids=lambda path: path.name.removesuffix(".tgz"))
+def format_release_id(path):
+    return path.name.removesuffix(".tgz")
+
+
+first_format = pytest.mark.parametrize("stored", FIRST_FORMAT, ids=format_release_id, indirect=True)
+second_format = pytest.mark.parametrize("stored", SECOND_FORMAT, ids=format_release_id, indirect=True)
+
+
+@pytest.fixture(params=RELEASES, ids=format_release_id)
 def stored(request, tmp_path):
     """The unpacked data: peers `a` and `b`, the source tree `src`, and `home/state` with a local run."""
     with tarfile.open(request.param) as archive:
         archive.extractall(tmp_path, filter="data")
     for peer in "ab":
         forget_addresses(tmp_path / peer / "coterie.db")
+    for watch_list in tmp_path.glob("*/repositories.json"):  # contains absolute paths
+        watch_list.write_text(watch_list.read_text().replace(MADE_IN, str(tmp_path)))
     return tmp_path
 
 
@@ -50,10 +66,52 @@ def test_both_daemons_have_all_that_they_had(stored):
         assert says(a, "TOKEN", "secret", "list")
         assert says(a, "REGION", "variable", "list")
         assert len(a.client.members()["members"]) == 2
+        assert says(a, "bob", "peer", "list")
+        new_run = a.submit(stored / "src/fails.yml")
+        assert a.finished(new_run)["status"] == "failure"
         a.sound()
         b.sound()
 
 
+@second_format
+def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
+    a = Daemon(stored / "a", settings=QUIET)
+    with daemons(a):
+        a.start().ready()
+        secrets = query(a, "secret list")["values"]
+        assert {(secret["name"], secret["repository"], secret["environment"]) for secret in secrets} == {
+            ("TOKEN", "", ""),
+            ("BOUND", "github.com/acme/app", ""),
+            ("DEPLOY", "", "production"),
+        }
+
+        [rules] = query(a, "environment list")["environments"]
+        assert (rules["name"], rules["branches"]) == ("production", ["main"])
+        assert rules["approvers"] == [a.client.status()["peer"]]
+
+        [repository] = query(a, "repository list")["repositories"]
+        assert Path(repository["directory"]).resolve() == (stored / "watched.git").resolve()
+        assert (repository["refs"], repository["problem"]) == (1, "")
+
+        finished_task = query(a, "task show done-task")
+        assert (finished_task["status"], finished_task["output"]) == ("success", {"twice": 4})
+        queued_task = query(a, "task next --wait 20 --tag later --lease 60")["task"]
+        assert (queued_task["name"], queued_task["input"]) == ("open-task", {"n": 1})
+
+
+@second_format
+def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
+    a = Daemon(stored / "a", settings=QUIET)
+    with daemons(a):
+        a.start().ready()
+        [gated] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "gated"]
+        # A daemon that has just started asks the client to retry.
+        approval = until(lambda: a.coterie("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
+        assert approval.code == 0, approval.stderr
+        assert a.finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
+
+
+@first_format  # later releases already have a retention policy
 def test_its_files_stay_until_the_owner_decides(stored):
     a = Daemon(stored / "a", settings=QUIET)
     with daemons(a):
@@ -87,3 +145,10 @@ def says(daemon, word, *command):
     ended = daemon.coterie(*command)
     assert ended.code in (0, 1), ended.stderr
     return word in ended.stdout
+
+
+def query(daemon, command):
+    """Run a command with `--json` and return its parsed output."""
+    result = daemon.coterie(*command.split(), "--json")
+    assert result.code == 0, result.stderr
+    return json.loads(result.stdout)
