@@ -253,7 +253,7 @@ async def test_a_step_that_is_stopped_is_ended_by_its_timeout(tmp_path: Path, le
 async def test_a_step_that_stops_its_supervisor_is_ended_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.job_processes.ANSWER_S_MAX", 0.3)
+    monkeypatch.setattr("coterie.sandbox.processes.client.KILL_REPLY_S_MAX", 0.3)
     monkeypatch.setattr("coterie.sandbox.isolation.supervisors.END_S_MAX", 0.3)
     script = f"echo $$ >{tmp_path}/pid; kill -STOP $PPID; while :; do sleep 1; done"
     bench = bench_of(tmp_path, "host")

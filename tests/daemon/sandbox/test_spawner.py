@@ -507,7 +507,7 @@ def test_a_supervisor_that_hangs_is_killed_with_what_it_supervised(
 
 
 def test_a_supervisor_that_ends_for_nothing_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.processes.client._PROGRAM", "raise SystemExit(1)")
+    monkeypatch.setattr("coterie.sandbox.processes.connection._PROGRAM", "raise SystemExit(1)")
 
     async def main() -> None:
         with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="before it had anything to do")):

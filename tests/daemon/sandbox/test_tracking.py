@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from coterie.sandbox.processes import tracking
-from coterie.sandbox.processes.client import start_interpreter
+from coterie.sandbox.processes.connection import start_interpreter
 from coterie.sandbox.processes.tracking import origin_of
 from coterie_protocols.errors import UserError
 

@@ -6,17 +6,22 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 import trio
 
 from coterie.sandbox.isolation.isolation import NOT_CONFINED, Confinement, NotConfined
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.output_reader import Listener, Output
-from coterie.sandbox.processes.client import Answer, CannotStart, Exit, SupervisorLost, SupervisorSocket
-from coterie.sandbox.processes.process_table import UNKNOWN
-from coterie.sandbox.processes.supervisor import ALL, KILL_S_MAX
-from coterie.sandbox.processes.tracking import kill_tracked
+from coterie.sandbox.processes.client import (
+    KILLED_DRAIN_S,
+    YOUNG_S,
+    CannotStart,
+    Command,
+    Exit,
+    SupervisorClient,
+    SupervisorLost,
+)
+from coterie.sandbox.processes.connection import SupervisorSocket
 
 __all__ = [
     "CannotStart",
@@ -28,12 +33,6 @@ __all__ = [
     "SupervisorLost",
     "job_processes",
 ]
-
-ANSWER_S_MAX: Final = 2 * KILL_S_MAX
-"""The time for an answer of a supervisor that was asked to kill: it gives up after half of it."""
-DRAIN_S_MAX: Final = 0.2  # what a dead process wrote is in the pipe already
-YOUNG_S: Final = 0.01
-"""The age at which a command's output is first read: most are quick, and what they said is then read in one go."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +74,7 @@ async def job_processes(
                 with trio.CancelScope(shield=True):
                     await processes.kill_all()
         # With its last writer dead a pipe ends at once; only a process that could not be killed holds it open.
-        readers.cancel_scope.deadline = trio.current_time() + DRAIN_S_MAX
+        readers.cancel_scope.deadline = trio.current_time() + KILLED_DRAIN_S
 
 
 class LimitExceeded(Exception):
@@ -86,20 +85,9 @@ class JobProcesses:
     """Runs commands, several at a time if need be; what they leave running lives on until the job ends."""
 
     def __init__(self, supervisor: SupervisorSocket, readers: trio.Nursery, grace: Grace) -> None:
-        self._supervisor = supervisor
+        self._client = SupervisorClient(supervisor, "a step killed the process that supervises its job")
         self._readers = readers
         self._grace = grace
-        self._count = 0
-        self._running: set[int] = set()
-        self._answers: dict[int, list[Answer | None]] = {}
-        """Answers to other calls that came while one was waiting."""
-        self._listening = False
-        self._heard = trio.Event()
-        self._left = False
-        self._gone: Answer | None = None
-        self._limits_met: dict[int, str] = {}
-        """The limit that was met, by the commands that ran then; all of them are killed."""
-        self._limit_kills = 0
         self.orphans_killed = 0
 
     async def run(self, command: JobCommand, listener: Callable[[str], None] | Listener) -> Exit:
@@ -109,143 +97,67 @@ class JobProcesses:
         Lines that come after the end, from what runs on in the background, are still told. Raises CannotStart,
         NotConfined, SupervisorLost.
         """
-        self._count += 1
-        id_ = self._count
         read_end, write_end = os.pipe2(os.O_CLOEXEC)
         output = Output(read_end, listener if isinstance(listener, Listener) else Listener(listener))
+        state: Command | None = None
         try:
             try:
-                await self._supervisor.spawn(id_, "m", [write_end], command.argv, command.env, command.cwd)
+                state = await self._client.spawn("m", [write_end], command.argv, command.env, command.cwd)
             finally:
                 os.close(write_end)
-            self._running.add(id_)
-            answer = await self._until_exit(id_, output)
+            await self._wait_for_exit(state, output)
             with trio.move_on_after(self._grace.drain_s):
                 await output.read()
         finally:
-            if id_ in self._running:
+            if state is not None and not state.has_ended:
                 with trio.CancelScope(shield=True):
-                    await self._stop(id_, command, output)
+                    await self._stop(state, command, output)
             if not output.is_over:
                 self._readers.start_soon(_read_on, output)
-        if id_ in self._limits_met:
-            await self._until_all_killed()
-            raise LimitExceeded(self._limits_met[id_])
-        return _exit_of(answer)
+        if state.exceeded_limit is not None:
+            await self._client.wait_for_limit_kills()  # otherwise the next command would be killed too
+            raise LimitExceeded(state.exceeded_limit)
+        if self._client.sandbox_error is not None:
+            raise NotConfined(self._client.sandbox_error)
+        return state.get_exit()
 
     async def open_port(self, port: int, at: int = 0) -> None:
         """Lets steps reach a port of this machine's 127.0.0.1 in a network of the job's own too. Raises CannotStart.
 
         There it is the port `at`, or else the same.
         """
-        self._count += 1
-        id_ = self._count
-        await self._supervisor.ask("open", id_, port, at or port)
-        match await self._answer(id_):
-            case ("failed", _, str(text)) if id_ != UNKNOWN:
-                raise CannotStart(f"port {at or port} cannot be opened in the job's network: {text}")
-            case _:
-                return  # or the next command tells what is wrong
-
-    async def _until_exit(self, id_: int, output: Output) -> Answer | None:
-        with trio.move_on_after(YOUNG_S):
-            return await self._answer(id_)
-        async with output.being_read():
-            return await self._answer(id_)
-
-    async def _stop(self, id_: int, command: JobCommand, output: Output) -> None:
-        """Ends the running command, and tells its last words."""
-        async with output.being_read():
-            await self._end(id_, command)
-        with trio.move_on_after(DRAIN_S_MAX):
-            await output.read()
-
-    async def _end(self, id_: int, command: JobCommand) -> None:
-        for number, wait_s in ((signal.SIGINT, self._grace.interrupt_s), (signal.SIGTERM, self._grace.terminate_s)):
-            if command.send_signal is None:
-                await self._supervisor.ask("signal", id_, int(number))
-            else:
-                await command.send_signal(number)
-            with trio.move_on_after(wait_s):
-                await self._answer(id_)
-                return
-        if command.send_signal is not None:
-            await command.send_signal(signal.SIGKILL)
-        await self._kill(id_)
-        self._running.discard(id_)
-
-    async def _until_all_killed(self) -> None:
-        """The next command must not be taken for what was beyond the limit."""
-        with trio.move_on_after(ANSWER_S_MAX):
-            while self._limit_kills and await self._listen():
-                continue
-
-    async def _kill(self, id_: int) -> int:
-        """Kills what a command has started; returns how many processes that were, as far as it is known."""
-        await self._supervisor.ask("kill", id_)
-        with trio.move_on_after(ANSWER_S_MAX):
-            while True:
-                match await self._answer(id_):
-                    case ("killed", _, int(count)):
-                        return count
-                    case None:
-                        break
-                    case _:
-                        continue
-        return 0
+        await self._client.open_port(port, at or port)
 
     async def kill_all(self) -> None:
         """Kills every process of the job, and counts those that lived in `orphans_killed`."""
-        if self._left:
-            self.orphans_killed += await self._kill(ALL)
+        self.orphans_killed += await self._client.kill_leftovers()
 
-    async def _answer(self, id_: int) -> Answer | None:
-        """The next answer about a command; None where the supervisor is gone, and all that it had is dead."""
-        while not self._answers.get(id_):
-            if not await self._listen():
-                return self._gone
-        return self._answers[id_].pop(0)
+    async def _wait_for_exit(self, state: Command, output: Output) -> None:
+        with trio.move_on_after(YOUNG_S):
+            await self._client.wait(state)
+            return
+        async with output.being_read():
+            await self._client.wait(state)
 
-    async def _listen(self) -> bool:
-        """Waits for the next answer to anybody; False where the supervisor is gone."""
-        if self._listening:
-            await self._heard.wait()
-            return True
-        self._listening = True
-        try:
-            return await self._hear()
-        finally:
-            self._listening = False
-            self._heard.set()
-            self._heard = trio.Event()
+    async def _stop(self, state: Command, command: JobCommand, output: Output) -> None:
+        """Ends the running command and reads its remaining output."""
+        async with output.being_read():
+            await self._end(state, command)
+        with trio.move_on_after(KILLED_DRAIN_S):
+            await output.read()
 
-    async def _hear(self) -> bool:
-        """Takes one answer, whomever it is for; False where the supervisor is gone."""
-        while True:
-            try:
-                answer = self._supervisor.take()
-                break
-            except BlockingIOError:
-                await trio.lowlevel.wait_readable(self._supervisor.end)
-        if answer is None:
-            kill_tracked(self._supervisor.name)
-            self._running.clear()
-            return False
-        if answer[0] == "limited":
-            self._limits_met.update(dict.fromkeys(self._running, str(answer[2])))
-            self._limit_kills += 1
-            return True
-        if answer[:2] == ("killed", ALL) and self._limit_kills:
-            self._limit_kills -= 1  # nobody here asked for it
-            return True
-        if answer[1] == UNKNOWN:
-            self._gone = answer  # it could not confine itself, and ends
-        if answer[0] == "exited":
-            self._left = self._left or answer[3]
-        if answer[0] != "killed":
-            self._running.discard(answer[1])
-        self._answers.setdefault(answer[1], []).append(answer)
-        return True
+    async def _end(self, state: Command, command: JobCommand) -> None:
+        for number, wait_s in ((signal.SIGINT, self._grace.interrupt_s), (signal.SIGTERM, self._grace.terminate_s)):
+            if command.send_signal is None:
+                await self._client.send_signal(state, number)
+            else:
+                await command.send_signal(number)
+            with trio.move_on_after(wait_s):
+                await self._client.wait(state)
+                return
+        if command.send_signal is not None:
+            await command.send_signal(signal.SIGKILL)
+        await self._client.kill(state)
 
 
 async def _read_on(output: Output) -> None:
@@ -254,17 +166,3 @@ async def _read_on(output: Output) -> None:
         await output.read()
     finally:
         output.close()
-
-
-def _exit_of(answer: Answer | None) -> Exit:
-    match answer:
-        case ("exited", _, int(status), _):
-            return Exit.of_status(status)
-        case ("failed", id_, str(text)) if id_ == UNKNOWN:
-            raise NotConfined(text)
-        case ("failed", _, str(text)):
-            raise CannotStart(text)
-        case None:
-            raise SupervisorLost("a step killed the process that supervises its job")
-        case _:
-            raise ValueError(f"no such answer: {answer!r}")

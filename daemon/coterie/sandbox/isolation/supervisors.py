@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from coterie.sandbox.isolation.isolation import Confinement
-from coterie.sandbox.processes.client import SupervisorSocket, ended_badly, see_out, start_interpreter
+from coterie.sandbox.processes.connection import SupervisorSocket, ended_badly, see_out, start_interpreter
 from coterie.sandbox.processes.tracking import kill_tracked, new_spawner_id
 
 END_S_MAX: Final = 8.0

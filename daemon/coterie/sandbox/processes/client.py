@@ -1,35 +1,34 @@
-"""Starts the processes that supervise commands, speaks to them, and sees them out: for the engine and for the runner.
+"""The client of a supervisor, shared by the engine and the runner: starts, signals, kills and tracks commands.
 
-`supervisor.py` and `foreman.py` are the other side, and have the form of requests and answers.
+Callers read the output of their commands and choose the signals that cancel them. `supervisor.py` defines the protocol.
 """
 
-import array
-import marshal
 import os
 import signal
-import socket
-import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-import anyio
+from coterie.sandbox.processes.connection import Answer, SupervisorSocket
+from coterie.sandbox.processes.event_loop import create_event, move_on_after, wait_readable
+from coterie.sandbox.processes.process_table import UNKNOWN
+from coterie.sandbox.processes.supervisor import ALL, KILL_S_MAX
+from coterie.sandbox.processes.tracking import kill_tracked
 
-from coterie.sandbox.processes.process_table import TRACKING_VARIABLE
-from coterie.sandbox.processes.supervisor import ENGINE, MESSAGE_BYTES_MAX
-from coterie.sandbox.processes.tracking import JOB_MARK, SUPERVISOR_VARIABLE, kill_tracked
-from coterie_protocols.errors import UserError
+if TYPE_CHECKING:
+    import anyio
+    import trio
 
-CLOSE_S_MAX: Final = 8.0
 STEP_NICENESS: Final = 10
 """The niceness (nice(2)) that steps have beyond the daemon's, so that it gives its signs of life in time."""
-_SOURCES: Final = str(Path(__file__).parents[3])
-_PROGRAM: Final = (
-    "import sys; sys.path.insert(0, sys.argv[1]); from coterie.sandbox.processes.{module} import main; main()"
-)
-"""Imported rather than run as a file: what is imported has been compiled before."""
-Answer = tuple[Any, ...]
+KILL_REPLY_S_MAX: Final = 2 * KILL_S_MAX
+"""The timeout for the reply to a kill request. The supervisor gives up after half of it."""
+KILLED_DRAIN_S: Final = 0.2
+"""The timeout for reading the output of killed processes, which is already in the pipe."""
+YOUNG_S: Final = 0.01
+"""The delay before a command's output is first read. Most commands exit sooner, and then one read is enough."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,131 +68,216 @@ class SupervisorLost(Exception):
     """The process that supervises the commands was killed; what they started has been killed."""
 
 
-class SupervisorSocket:
-    """Our end of the socket to a supervising process; any number of tasks may send.
+@dataclass(slots=True)
+class Command:
+    """The state of one command, as its supervisor has reported it so far."""
 
-    What it starts carries `name` in its environment, by which it is found if all else fails.
+    id: int
+    exit: Exit | None = None
+    error: CannotStart | SupervisorLost | None = None
+    has_leftovers: bool = False
+    """True if its main process has exited and other processes that it started are still running."""
+    exceeded_limit: str | None = None
+    """The description of the limit that the job exceeded while this command was running."""
+    is_being_killed: bool = False
+    killed_count: int = 0
+
+    @property
+    def has_ended(self) -> bool:
+        """True if its main process has exited or could not be started."""
+        return self.exit is not None or self.error is not None
+
+    @property
+    def has_processes(self) -> bool:
+        """True if its main process, or any process that it started, may still be running."""
+        return not self.has_ended or self.has_leftovers
+
+    def get_exit(self) -> Exit:
+        """Returns its exit status. Raises CannotStart or SupervisorLost if it has none."""
+        if self.exit is None:
+            raise self.error or SupervisorLost("a process could not be killed")
+        return self.exit
+
+
+class SupervisorClient:
+    """Tracks the commands of one supervisor. Any number of tasks may use it concurrently.
+
+    By default, replies are read on demand by one of the waiting tasks. With `has_reader`, the owner instead calls
+    `receive` whenever the socket is readable, and `fail_commands` after the supervisor has exited.
+    `lost_message` is the text of the SupervisorLost errors.
     """
 
-    def __init__(self, name: str, end: socket.socket) -> None:
-        end.setblocking(False)
-        self.name = name
-        self.end = end
-        self._waiting: anyio.Lock | None = None
-
-    async def ask(self, *request: Any, descriptors: Sequence[int] = ()) -> bool:
-        """Sends a request once there is room; False where nobody is there any more."""
-        return await self._send(marshal.dumps(request), descriptors)
+    def __init__(self, connection: SupervisorSocket, lost_message: str, *, has_reader: bool = False) -> None:
+        self._connection = connection
+        self._lost_message = lost_message
+        self._has_reader = has_reader
+        self._ids = count(1)
+        self._commands: dict[int, Command] = {}
+        self._wakeups: dict[int, trio.Event | anyio.Event] = {}
+        self._pending_limit_kills = 0
+        self._had_leftovers = False
+        self._has_failed = False
+        self.is_connected = True
+        self.sandbox_error: str | None = None
+        """The reason why the supervisor could not enter its sandbox. It exits in that case."""
 
     async def spawn(
-        self, id_: int, parts: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
-    ) -> None:
-        """Asks a supervisor to start a command, whatever its size. `parts` says what the descriptors are for."""
-        spec = (tuple(argv), {**env, TRACKING_VARIABLE: f"{self.name}-{id_}"}, str(cwd))
-        message = marshal.dumps(("spawn", id_, parts, *spec))
-        if len(message) <= MESSAGE_BYTES_MAX:
-            await self._send(message, descriptors)
-            return
-        file = memory_file(marshal.dumps((id_, *spec)))
+        self, parts: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
+    ) -> Command:
+        """Requests a new command. `parts` names the role of each descriptor. If cancelled, nothing is started."""
+        id_ = next(self._ids)
+        if self.is_connected:
+            await self._connection.spawn(id_, parts, descriptors, argv, env, cwd)
+        return self._track(Command(id_))
+
+    async def send_signal(self, command: Command, number: signal.Signals) -> None:
+        """Sends a signal to the process group of a command."""
+        await self._request("signal", command.id, int(number))
+
+    async def kill(self, command: Command) -> int:
+        """Kills every process of a command, and returns their number. Gives up on those that hang in the kernel."""
+        command.is_being_killed = True
+        self._track(command)
         try:
-            await self.ask("spec", parts, descriptors=(*descriptors, file))
+            await self._request("kill", command.id)
+            with move_on_after(KILL_REPLY_S_MAX):
+                await self.wait_until(command.id, lambda: not command.is_being_killed)
         finally:
-            os.close(file)
+            command.is_being_killed = command.has_leftovers = False
+            self._release(command)
+        return command.killed_count
 
-    async def _send(self, message: bytes, descriptors: Sequence[int]) -> bool:
-        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
-        while True:
-            try:
-                self.end.sendmsg([message], rights)
-            except BlockingIOError:
-                self._waiting = self._waiting or anyio.Lock()
-                async with self._waiting:  # one task at a time may wait for a socket
-                    await anyio.wait_writable(self.end)
-            except (BrokenPipeError, ConnectionResetError):
-                return False
-            else:
-                return True
+    async def kill_leftovers(self) -> int:
+        """Kills all processes if any command has left one running, and returns their number."""
+        return await self.kill(Command(ALL, Exit(0))) if self._had_leftovers else 0
 
-    def take(self) -> Answer | None:
-        """The next answer; None after the last one. Raises BlockingIOError where none has come yet."""
-        while True:
-            try:
-                data = self.end.recv(MESSAGE_BYTES_MAX)
-            except ConnectionResetError:
-                continue  # told once, before its last words: it ended with a request unread
-            answer: Answer | None = marshal.loads(data) if data else None
-            return answer
+    async def open_port(self, port: int, job_port: int) -> None:
+        """Forwards `job_port` in the job's network to `port` on the host's loopback. Raises CannotStart.
 
+        A lost supervisor is not an error here: the next command reports it.
+        """
+        id_ = next(self._ids)
+        await self._request("open", id_, port, job_port)
+        request = self._track(Command(id_))
+        await self.wait(request)
+        if isinstance(request.error, CannotStart):
+            raise CannotStart(f"port {job_port} cannot be opened in the job's network: {request.error}")
 
-def memory_file(data: bytes) -> int:
-    """A descriptor from which `data` can be read."""
-    descriptor = os.memfd_create("coterie", os.MFD_CLOEXEC)
-    with open(descriptor, "wb", closefd=False) as file:
-        file.write(data)
-    os.lseek(descriptor, 0, os.SEEK_SET)
-    return descriptor
+    async def wait(self, command: Command) -> None:
+        """Waits until a command has ended."""
+        await self.wait_until(command.id, lambda: command.has_ended)
 
+    async def wait_for_limit_kills(self) -> None:
+        """Waits until the supervisor has killed the processes that exceeded a limit."""
+        with move_on_after(KILL_REPLY_S_MAX):
+            await self.wait_until(ALL, lambda: not self._pending_limit_kills)
 
-def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, SupervisorSocket]:
-    """Starts `main` of a module of this package: a bare interpreter with one socket. Returns the pid and our end.
+    async def wait_until(self, id_: int, condition: Callable[[], bool]) -> None:
+        """Waits for a condition, which is checked after each reply about that command and after `notify`."""
+        while not condition():
+            if not self._has_reader:
+                await self._read_reply()
+                continue
+            if id_ not in self._wakeups:
+                self._wakeups[id_] = create_event()
+            await self._wakeups[id_].wait()
 
-    It and all that it will start are nicer than this process by `niceness`. Raises UserError.
-    """
-    if not hasattr(os, "pidfd_open") or not hasattr(os, "memfd_create"):
-        raise UserError(
-            f"{sys.executable} cannot supervise commands: it was built without os.pidfd_open or os.memfd_create",
-            "conda's Pythons are built so: install Coterie with the Python of your distribution, or of pyenv",
-        )
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    mark = [JOB_MARK] if module == "foreman" else []
-    with theirs:
-        pid = os.posix_spawn(
-            sys.executable,
-            [sys.executable, "-I", "-S", "-c", _PROGRAM.format(module=module), _SOURCES, *mark],
-            {SUPERVISOR_VARIABLE: name},
-            file_actions=[
-                (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-                (os.POSIX_SPAWN_OPEN, 1, "/dev/null", os.O_WRONLY, 0),
-                (os.POSIX_SPAWN_DUP2, theirs.fileno(), ENGINE),
-            ],
-            setsid=True,
-        )
-    if niceness:
-        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + niceness)  # the kernel stops at 19
-    return pid, SupervisorSocket(name, ours)
+    def notify(self, id_: int) -> None:
+        """Makes the tasks that wait for a command check their conditions."""
+        if (wakeup := self._wakeups.pop(id_, None)) is not None:
+            wakeup.set()
 
+    def receive(self) -> Command | None:
+        """Handles one reply, and returns the command that it changed. Raises BlockingIOError if there is no reply."""
+        reply = self._connection.take()
+        if reply is None:
+            self.is_connected = False
+            return None
+        command = self._apply(reply)
+        self.notify(reply[1])
+        return command
 
-async def see_out(pid: int, control: SupervisorSocket) -> None:
-    """Hangs up on a supervising process and waits for its end: it kills what is left first."""
-    control.end.close()
-    descriptor = os.pidfd_open(pid)
-    try:
-        if not await _is_readable(descriptor, CLOSE_S_MAX):
-            os.kill(pid, signal.SIGKILL)
-    finally:
-        os.close(descriptor)
-    if ended_badly(pid, 0):
-        kill_tracked(control.name)
+    def fail_commands(self) -> None:
+        """Fails all current and future commands with SupervisorLost. Their processes must already be dead."""
+        self._has_failed = True
+        self._pending_limit_kills = 0
+        for command in self._commands.values():
+            self._fail(command)
+        self._commands.clear()
+        self._notify_all()
 
+    async def _request(self, *request: str | int) -> None:
+        if self.is_connected:
+            await self._connection.ask(*request)
 
-async def _is_readable(descriptor: int, within_s: float) -> bool:
-    """Waits until it is, also in a task that is cancelled; False where the time is over first."""
-    if "trio" in sys.modules:
-        import trio
+    async def _read_reply(self) -> None:
+        """Reads one reply on behalf of all waiting tasks, then wakes them so that another one can take over."""
+        self._has_reader = True
+        try:
+            while True:
+                try:
+                    self.receive()
+                    break
+                except BlockingIOError:
+                    await wait_readable(self._connection.end.fileno())
+            if not self.is_connected:
+                kill_tracked(self._connection.name)
+                self.fail_commands()
+        finally:
+            self._has_reader = False
+            self._notify_all()
 
-        if trio.lowlevel.in_trio_run():  # a short run need not load anyio, which takes longer than its steps
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as patience:
-                await trio.lowlevel.wait_readable(descriptor)
-            return not patience.cancelled_caught
-    with anyio.move_on_after(within_s, shield=True) as scope:
-        await anyio.wait_readable(descriptor)
-    return not scope.cancelled_caught
+    def _apply(self, reply: Answer) -> Command | None:
+        match reply:
+            case ("limited", _, str(limit)):
+                self._pending_limit_kills += 1
+                for running in self._commands.values():
+                    if not running.has_ended:
+                        running.exceeded_limit = limit
+            case ("killed", id_, _) if id_ == ALL and self._pending_limit_kills:
+                self._pending_limit_kills -= 1
+            case ("failed", id_, str(reason)) if id_ == UNKNOWN:
+                self.sandbox_error = reason
+            case _:
+                # The supervisor also reports kills that nobody requested; those match no command.
+                if (command := self._commands.get(reply[1])) is not None:
+                    self._update(command, reply)
+                return command
+        return None
 
+    def _update(self, command: Command, reply: Answer) -> None:
+        match reply:
+            case ("exited", _, int(status), bool(has_leftovers)):
+                command.exit = Exit.of_status(status)
+                command.has_leftovers = has_leftovers
+                self._had_leftovers |= has_leftovers
+            case ("opened", _):
+                command.exit = Exit(0)
+            case ("failed", _, str(reason)):
+                command.error = CannotStart(reason)
+            case ("killed", _, int(killed_count)):
+                command.is_being_killed = False
+                command.killed_count = killed_count
+            case _:
+                raise ValueError(f"unexpected reply from the supervisor: {reply!r}")
+        self._release(command)
 
-def ended_badly(pid: int, options: int = os.WNOHANG) -> bool:
-    """Was it killed, so that what it supervised may live on? False while it runs."""
-    try:
-        _, status = os.waitpid(pid, options)
-    except ChildProcessError:
-        return False  # the host ignores SIGCHLD, so the kernel collected it
-    return status != 0
+    def _track(self, command: Command) -> Command:
+        if self._has_failed:
+            self._fail(command)
+        else:
+            self._commands[command.id] = command
+        return command
+
+    def _release(self, command: Command) -> None:
+        """Stops tracking a command if no more replies about it are expected."""
+        if not command.has_processes and not command.is_being_killed:
+            self._commands.pop(command.id, None)
+
+    def _fail(self, command: Command) -> None:
+        command.error = command.error or SupervisorLost(self._lost_message)
+        command.is_being_killed = command.has_leftovers = False
+
+    def _notify_all(self) -> None:
+        for id_ in list(self._wakeups):
+            self.notify(id_)
