@@ -104,11 +104,11 @@ class EnvironmentsDouble:
         return tuple(self.held.values())
 
     def set(self, wanted: EnvironmentView) -> EnvironmentView:
-        self.held[wanted.repository, wanted.name] = wanted
+        self.held[wanted.repository, wanted.name.lower()] = wanted
         return wanted
 
     def remove(self, name: str, repository: str = "") -> None:
-        if self.held.pop((repository, name), None) is None:
+        if self.held.pop((repository, name.lower()), None) is None:
             raise NotFound(f"no {name}")
 
 
@@ -231,7 +231,10 @@ class DaemonDouble:
         await trio.lowlevel.checkpoint()
         view = self.run(prefix)
         self.cancelled.append((view.run, reason))
-        return replace(view, status="cancelled")
+        if view.status in ("queued", "running"):
+            self.held[view.run] = replace(view, status="cancelled", ended_at=T1)
+            self.news.tell(view.run)
+        return self.held[view.run]
 
     async def keep(self, prefix: str, keep: bool) -> KeptRunView:
         await trio.lowlevel.checkpoint()

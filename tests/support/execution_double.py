@@ -210,26 +210,33 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _view(self, held: Document, rest: list[str], query: dict[str, str]) -> None:
         double = self.double
+        summary = {"execution": held["id"], "status": held["status"]}
         match rest:
             case []:
                 self._json(held)
             case ["steps"]:
                 start, size = int(query["start"]), min(int(query["limit"]), double.page)
                 following = start + size if start + size < len(double.steps) else None
-                self._json({"steps": double.steps[start : start + size], "next": following})
+                page = double.steps[start : start + size]
+                self._json({"schema": "coterie.execution-steps/1", "steps": page, "next": following})
             case ["steps", name, "result"] if name in double.results:
-                self._json({"step": name, "result": double.results[name]})
+                result = {"step": name, "result": double.results[name]}
+                self._json({"schema": "coterie.step-result/1", "execution": held["id"], **result})
             case ["logs", name] if name in double.logs:
                 self._body(double.logs[name][int(query["offset"]) :], "text/plain")
             case ["explain"]:
                 steps = [each for each in double.explained if query.get("step") in (None, each["step"])]
-                self._json({"schema": "coterie.execution-explanation/1", "execution": held["id"], "steps": steps})
+                self._json(
+                    {"schema": "coterie.execution-explanation/1", **summary, "reason": held["reason"], "steps": steps}
+                )
             case ["metrics"]:
                 self._json(double.metrics)
             case ["timeline"] if query["format"] != "json":
                 self._body(f"<{query['format']}>".encode(), "text/plain")
             case ["timeline"]:
-                self._json({"schema": "coterie.execution-timeline/1", "bars": []})
+                self._json(
+                    {"schema": "coterie.execution-timeline/1", **summary, "now_at": T1, "bars": [], "next": None}
+                )
             case ["events"]:
                 self._stream(held)
             case _:
@@ -248,6 +255,8 @@ class _Handler(BaseHTTPRequestHandler):
         match target:
             case ["v1", "executions"]:
                 self._json(self.double.executions[EX], 201)
+            case ["v1", "executions", name, _] if self.double.find(name) is None:
+                self._problem(404, f"there is no execution {name!r}", 5, "not-found")
             case ["v1", "executions", name, "rerun"]:
                 self._json(execution("running", EX_2, origin=name))
             case ["v1", "executions", name, verb]:

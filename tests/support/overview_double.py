@@ -38,7 +38,7 @@ class OverviewDouble:
 
     async def rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
         runs = self.daemon.runs(100_000)
-        older = runs[[run.run for run in runs].index(before) + 1 :] if before else runs
+        older = runs[[run.run for run in runs].index(self.daemon.run(before).run) + 1 :] if before else runs
         rows = [row for row in map(_row, older) if _is_wanted(row, wanted)]
         shown = tuple(islice(rows, limit))
         names = tuple(sorted({run.workflow for run in runs}))
@@ -55,7 +55,9 @@ class OverviewDouble:
 
 def _is_wanted(row: RunRow, wanted: RunFilter) -> bool:
     named = (wanted.status, row.status), (wanted.workflow, row.workflow), (wanted.branch, row.branch)
-    return all(wish in ("", told) for wish, told in (*named, (wanted.tag, row.tag))) and wanted.text in row.workflow
+    searchable = f"{row.run} {row.workflow} {row.branch} {row.commit} {row.title} {row.submitter}".casefold()
+    names_match = all(name.casefold() in ("", actual.casefold()) for name, actual in (*named, (wanted.tag, row.tag)))
+    return names_match and wanted.text.casefold() in searchable
 
 
 def _row(run: RunView) -> RunRow:

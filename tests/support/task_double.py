@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from typing import Any
 
 from coterie.cluster.tasks.tasks import NotTheWorkers
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
@@ -10,6 +11,8 @@ from coterie_protocols.errors import NotFound
 
 TASK = "vll3x6llac3h3sazvoqk3tyleb"
 PEER = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
+END = "2026-11-21T12:00:03.250Z"
+ACTIVE = ("queued", "running")
 RESIZE = TaskView(
     task=TASK,
     name="resize",
@@ -37,41 +40,50 @@ class TaskDouble:
 
     async def submit(self, request: TaskRequest) -> TaskView:
         self.requests.append(request)
-        self.held[TASK] = replace(RESIZE, name=request.name, input=request.input, tags=request.tags)
-        return self.held[TASK]
+        tags = tuple(sorted({tag.lower() for tag in request.tags}))
+        return self._update(
+            RESIZE, name=request.name, input=request.input, tags=tags, priority=request.priority, key=request.key
+        )
 
     async def show(self, name: str, wait_s: float = 0.0) -> TaskView:
-        if name not in self.held:
-            raise NotFound(f"no task {name!r}", "see: coterie task list")
-        if wait_s:
-            self.held[name] = self.outcome
-        return self.held[name]
+        task = self._find(name)
+        return self._update(self.outcome) if wait_s and task.status in ACTIVE else task
 
     async def cancel(self, name: str, reason: str) -> TaskView:
-        self.held[name] = replace(self.held[name], status="cancelled", reason=reason)
-        return self.held[name]
+        task = self._find(name)
+        return self._update(task, status="cancelled", reason=reason, ended_at=END) if task.status in ACTIVE else task
 
     def newest(self, limit: int) -> tuple[TaskView, ...]:
-        return tuple(self.held.values())[:limit]
+        return tuple(replace(task, input=None, output=None) for task in reversed(self.held.values()))[:limit]
 
     @asynccontextmanager
     async def next(self, request: NextRequest, client: int) -> AsyncGenerator[TaskView | None]:
         self.requests.append(request)
-        found = next((task for task in self.held.values() if task.status == "queued"), None)
-        if found is not None:
-            self.held[TASK] = replace(found, status="running", worker=PEER, worker_name="here")
-        yield found
+        offered = {tag.lower() for tag in request.tags}
+        task = next((task for task in self.held.values() if task.status == "queued" and offered >= {*task.tags}), None)
+        yield None if task is None else self._update(task, status="running", worker=PEER, worker_name="here")
 
     def heartbeat(self, name: str) -> TaskView:
-        if self.held[name].status != "running":
+        task = self._find(name)
+        if task.status != "running":
             raise NotTheWorkers("the task has ended", "ask for the next one")
-        return self.held[name]
+        return task
 
     async def complete(self, name: str, output: object) -> TaskView:
-        self.held[name] = replace(self.heartbeat(name), status="success", output=output)
-        return self.held[name]
+        return self._update(self.heartbeat(name), status="success", output=output, ended_at=END)
 
     async def fail(self, name: str, reason: str, retry: bool) -> TaskView:
-        status = "queued" if retry else "failure"
-        self.held[name] = replace(self.heartbeat(name), status=status, reason=reason)
-        return self.held[name]
+        task = self.heartbeat(name)
+        if retry:
+            return self._update(task, status="queued", attempt=task.attempt + 1, worker=None, worker_name=None)
+        return self._update(task, status="failure", reason=reason, ended_at=END)
+
+    def _find(self, name: str) -> TaskView:
+        for task in self.held.values():
+            if name and (task.task.startswith(name) or task.key == name):
+                return task
+        raise NotFound(f"no task {name!r}", "see: coterie task list")
+
+    def _update(self, task: TaskView, **changes: Any) -> TaskView:
+        self.held[task.task] = replace(task, **changes)
+        return self.held[task.task]

@@ -77,7 +77,7 @@ class TriggerDouble:
         return self.found
 
     def registered(self) -> tuple[RegistrationView, ...]:
-        return tuple(self.held.values())
+        return tuple(self.held[name] for name in sorted(self.held))
 
     async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
         self.requests.append(request)
@@ -86,10 +86,15 @@ class TriggerDouble:
         return view
 
     async def unregister(self, name: str) -> None:
-        if self.held.pop(name, None) is None:
+        self._require_registered(name)
+        del self.held[name]
+
+    def _require_registered(self, name: str) -> None:
+        if name not in self.held:
             raise NotFound(f"no workflow {name!r} is registered", "see: coterie workflow registered")
 
     async def inputs(self, name: str) -> InputsView:
+        self._require_registered(name)
         return InputsView(name, (InputView("level", "number", False, "3", (), "how much"),))
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
@@ -102,6 +107,7 @@ class TriggerDouble:
         return tuple(self.directories.values())
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
+        name = name or Path(directory).name
         view = self.directories[directory] = replace(APP, directory=directory, repository=name, branches=branches)
         return view
 

@@ -168,6 +168,7 @@ async def test_a_run_is_repeated_and_cancelled(daemon: DaemonDouble):
         (False, "build"),
         (False, None),
     ]
+    daemon.held[RUN] = run(status="running")
     assert "cancelled" in await ask("cancel_run", run=RUN, reason="too slow")
     assert daemon.cancelled == [(RUN, "too slow")]
 

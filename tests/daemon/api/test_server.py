@@ -108,6 +108,7 @@ def test_every_view_names_its_schema(client: Client) -> None:
 
 
 def test_actions_reach_the_daemon(client: Client, double: DaemonDouble) -> None:
+    double.held[RUN] = run(status="running")
     assert client.cancel("abc", "why not")["status"] == "cancelled"
     assert double.cancelled == [(RUN, "why not")]
     assert client.rerun("abc", {"job": "build", "secrets": {"A": "b"}})["rerun_of"] == RUN

@@ -78,7 +78,7 @@ ASKED = {
     "store verify": "",
     "network status": "",
     "task submit": "--name n --wait",
-    "task next": "--wait 1",
+    "task next": "--wait 1 --tag images",
     "task heartbeat": RUNNING,
     "task complete": RUNNING,
     "task fail": RUNNING,

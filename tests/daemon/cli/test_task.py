@@ -69,7 +69,7 @@ def test_a_wait_without_a_number_has_no_end(cli: Cli, tasks: TaskDouble) -> None
 
 
 def test_a_worker_ends_its_task_and_is_told_when_it_is_no_longer_its_own(cli: Cli, tasks: TaskDouble) -> None:
-    cli("task", "next")
+    cli("task", "next", "--tag", "images")
     assert cli("task", "heartbeat", TASK).code == 0
     assert cli("task", "complete", TASK, "--output", "7").code == 0
     assert tasks.held[TASK].output == 7

@@ -1,0 +1,31 @@
+"""Fixtures that run each contract test twice: against a fake service and against the real one."""
+
+from collections.abc import AsyncGenerator
+from pathlib import Path
+
+import pytest
+
+from protocols.building import Pen
+from support.service_house import House
+
+
+@pytest.fixture(params=["fake", "real"])
+def is_fake(request: pytest.FixtureRequest) -> bool:
+    return bool(request.param == "fake")
+
+
+@pytest.fixture
+def history() -> Pen:
+    """The events that the real peer starts with. A peer without other members does not wait for them at startup."""
+    return Pen()
+
+
+@pytest.fixture
+async def harness(is_fake: bool, history: Pen, tmp_path: Path) -> AsyncGenerator[House | None]:
+    """A running admin peer without slots, whose runs therefore stay queued. None when the fake is under test."""
+    if is_fake:
+        yield None
+        return
+    harness = House(tmp_path, history, slots=0)
+    async with harness.home.up():
+        yield harness

@@ -1,0 +1,92 @@
+"""The contract of `Membership`."""
+
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock
+
+from coterie.cluster.members.membership import Membership
+from coterie.cluster.members.older_releases import OlderReleases
+from coterie_protocols.errors import NotFound
+from protocols.building import Pen
+from protocols.removal_vectors import coterie
+from support.membership_double import MembershipDouble
+from support.service_house import House
+
+Service = Membership | MembershipDouble
+
+
+@pytest.fixture
+def history() -> Pen:
+    return coterie()
+
+
+@pytest.fixture
+async def membership(harness: House | None, tmp_path: Path) -> Service:
+    if harness is None:
+        return MembershipDouble()
+    home = harness.home
+    older_releases = OlderReleases(home.peer, home.store)
+    return Membership(home.peer, harness.blobs, home.key, tmp_path, harness.service.invite, older_releases)
+
+
+@pytest.fixture
+def member(is_fake: bool) -> str:
+    """The name of another member."""
+    return "laptop" if is_fake else "peer 4"
+
+
+async def test_a_removed_member_is_no_longer_found(autojump_clock: MockClock, membership: Service, member: str) -> None:
+    assert (await membership.remove(member, "", "lost")).name == member
+    with pytest.raises(NotFound):
+        await membership.set_roles(member, ("work",))
+
+
+async def test_replace_removes_the_member_and_returns_an_invitation(
+    autojump_clock: MockClock, membership: Service, member: str
+) -> None:
+    replacement = await membership.replace(member, "", "")
+    assert replacement.token.startswith("coterie2")
+    with pytest.raises(NotFound):
+        await membership.remove(member, "", "")
+
+
+async def test_roles_are_sorted_and_only_admins_invite(
+    autojump_clock: MockClock, membership: Service, member: str
+) -> None:
+    view = await membership.set_roles(member, ("work", "submit"))
+    assert (view.name, view.roles, view.invites) == (member, ("submit", "work"), False)
+
+
+async def test_an_admin_can_be_named_successor(autojump_clock: MockClock, membership: Service, member: str) -> None:
+    admin = await membership.set_roles(member, ("admin",))
+    successor = await membership.name_heir(member)
+    assert (successor.peer, successor.name) == (admin.peer, member)
+
+
+async def test_draining_can_be_turned_on_and_off(autojump_clock: MockClock, membership: Service) -> None:
+    for draining in (True, False):
+        view = await membership.drain("", draining, False)
+        assert view.draining is draining
+        assert membership.held_by("") == view
+
+
+async def test_a_healthy_admin_creates_a_recovery_key_without_a_warning(
+    autojump_clock: MockClock, membership: Service
+) -> None:
+    assert membership.warning() == ""
+    assert (await membership.make_recovery_key()).token.startswith("coterie2")
+
+
+async def test_every_operation_rejects_an_unknown_member(autojump_clock: MockClock, membership: Service) -> None:
+    with pytest.raises(NotFound):
+        membership.held_by("unknown")
+    for call in (
+        lambda: membership.remove("unknown", "", ""),
+        lambda: membership.replace("unknown", "", ""),
+        lambda: membership.set_roles("unknown", ("work",)),
+        lambda: membership.name_heir("unknown"),
+        lambda: membership.drain("unknown", True, False),
+    ):
+        with pytest.raises(NotFound):
+            await call()
