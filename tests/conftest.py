@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from support.browser import Browser, browser
+from support.tools import require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # also where the runner itself ignores it
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
@@ -32,9 +33,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.path.relative_to(TESTS).parts[0] not in LONG)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "needs_tool(*alternatives): needs one of these programs; see support/tools.py")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Applies the `needs_tool` markers. pytest has evaluated `skipif` by now, and has not yet set up fixtures."""
+    for marker in item.iter_markers("needs_tool"):
+        require_tool(*marker.args)
+
+
 @pytest.fixture(scope="session")
 def chromium() -> Browser:
-    """A browser; without one the test is skipped."""
+    """The browser that all tests of a process share."""
     return browser()
 
 

@@ -12,7 +12,6 @@ and `nft`; `require_lab` skips a test where they are missing.
 """
 
 import os
-import shutil
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -25,6 +24,7 @@ from typing import Final, Literal, Self
 import pytest
 
 from namespaces.slow_link import SlowLink
+from support.tools import require_tool
 
 Nat = Literal["none", "cone", "symmetric"]
 """`cone` keeps a connection's source port, whomever it goes to; `symmetric` draws a port for each destination."""
@@ -35,11 +35,10 @@ _numbers = count(1)
 
 def require_lab() -> None:
     """Skips the test where no lab can be made."""
-    missing = [program for program in ("ip", "nft") if shutil.which(program) is None]
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
-    if missing:
-        pytest.skip(f"network namespaces need {' and '.join(missing)} (apt install iproute2 nftables)")
+    require_tool("ip")
+    require_tool("nft")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,5 @@
 """The real miniupnpd on a router of the lab: it forwards ports when asked by UPnP, NAT-PMP or PCP."""
 
-import shutil
 import subprocess
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -8,9 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import pytest
-
 from namespaces.lab import Machine
+from support.tools import require_tool
 
 INTERNET: Final = "11.0.0.0/24"
 """miniupnpd forwards nothing at an address that looks private or reserved, as those for documentation do."""
@@ -47,9 +45,8 @@ table inet filter {
 
 
 def require_miniupnpd() -> None:
-    """Skips the test where it is missing."""
-    if shutil.which("miniupnpd") is None:
-        pytest.skip("port mapping is tried with a real router program (apt install miniupnpd)")
+    """Requires the router program that port mapping is tested against."""
+    require_tool("miniupnpd")
 
 
 @dataclass(slots=True)

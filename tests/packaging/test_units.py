@@ -26,7 +26,7 @@ HARMFUL = {
     "ProtectKernelLogs": "the same",
     "PrivateUsers": "the control socket would see a nobody in every client",
 }
-analyze = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on this machine")
+analyze = pytest.mark.needs_tool("systemd-analyze")
 
 
 def _read_lines(name: str) -> list[str]:

@@ -2,15 +2,13 @@
 
 import atexit
 import json
-import shutil
 import subprocess
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal
 
-import pytest
-
 from support.node_packages import node_packages
+from support.tools import require_tool
 
 PACKAGES = ("playwright-core@1.66.1", "axe-core@4.14.1")
 DRIVER = Path(__file__).with_name("browser.mjs")
@@ -57,8 +55,6 @@ class Browser:
 
 @cache
 def browser() -> Browser:
-    """The browser; skips the test where there is none."""
-    chromium = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-    if chromium is None:
-        pytest.skip("chromium is not installed")
+    """Starts the browser on first use."""
+    chromium = require_tool("chromium", "chromium-browser", "google-chrome")
     return Browser(chromium, node_packages(*PACKAGES))

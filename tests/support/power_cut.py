@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-import pytest
+from support.tools import require_tool
 
 SECTOR_BYTES = 512  # a disk writes a sector whole or not at all
 COMPILE_TIMEOUT_S = 60
@@ -47,10 +47,8 @@ class Record:
 
 
 def recorder(folder: Path) -> Path:
-    """The library, compiled into `folder`. Skips the test where there is no C compiler."""
-    compiler = shutil.which("gcc") or shutil.which("cc")
-    if compiler is None:
-        pytest.skip("power cuts are recorded by a library in C, and there is no C compiler")
+    """The library, compiled into `folder`."""
+    compiler = require_tool("gcc", "cc")
     library = folder / "power_cut.so"
     source = Path(__file__).with_suffix(".c")
     command = [compiler, "-std=gnu11", "-O1", "-shared", "-fPIC", "-o", str(library), str(source)]

@@ -19,7 +19,7 @@ FOLDER = Path(__file__).resolve().parents[2] / "config/prometheus"
 PARTS = ("_bucket", "_count", "_sum")
 """The endings of the names of a histogram's series."""
 PROMTOOL = shutil.which("promtool")
-needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed: apt install prometheus")
+needs_promtool = pytest.mark.needs_tool("promtool")
 
 
 def alert_queries() -> list[str]:

@@ -1,6 +1,5 @@
 """Drawings: the edges of a picture are the edges of the plan, and nothing in a name can break out of it."""
 
-import shutil
 import subprocess
 import time
 from collections.abc import Mapping
@@ -220,7 +219,7 @@ def test_dot_escapes_what_graphviz_reads() -> None:
     assert "\x1b" not in drawn.split("label=")[1]
 
 
-@pytest.mark.skipif(shutil.which("dot") is None, reason="Graphviz is not installed")
+@pytest.mark.needs_tool("dot")
 def test_graphviz_accepts_it() -> None:
     nodes = [DrawnNode(HOSTILE, HOSTILE, "x", "running"), DrawnNode("b\\", "b\\"), DrawnNode("digraph", "")]
     drawn = dot(Drawing(HOSTILE, nodes, [(0, 1), (1, 2)]))

@@ -107,6 +107,7 @@ async def test_what_a_step_installs_for_its_user_the_next_one_finds(tmp_path: Pa
     assert {"from local", "from cargo"} <= set(bench.log.lines)
 
 
+@pytest.mark.needs_tool("npm")
 async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     files = {

@@ -1,7 +1,6 @@
 """JavaScript actions with the node of this machine: inputs, outputs, state, and the stages before and after."""
 
 import os
-import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,7 +12,7 @@ from coterie.runner.inside.tool_setup import TOOLS
 from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
 from support.runner_tasks import QUICK, Bench, one_job
 
-needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
+needs_node = pytest.mark.needs_tool("node")
 
 ACTION = """
 inputs:

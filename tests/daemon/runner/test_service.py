@@ -1,6 +1,5 @@
 """The service for GitHub's toolkit serves the toolkit's own npm packages, and stores so much of a job and no more."""
 
-import shutil
 import socket
 import zipfile
 from collections.abc import AsyncGenerator
@@ -173,7 +172,7 @@ fs.appendFileSync(process.env.GITHUB_ENV, Object.entries(process.env)
 """
 
 
-@pytest.mark.skipif(shutil.which("cc") is None, reason="there is no compiler")
+@pytest.mark.needs_tool("cc")
 async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: Bench) -> None:
     """It speaks protobuf, as all programs do that are built on OpenDAL."""
     program = python_program("sccache==0.16.0", "sccache")

@@ -27,10 +27,7 @@ from support.runner_tasks import QUICK, Bench, one_job
 GREETING = "hello"
 PYTHON = "/usr/bin/python3"
 
-needs_gateway = pytest.mark.skipif(
-    shutil.which("slirp4netns") is None or not os.access("/dev/net/tun", os.R_OK | os.W_OK),
-    reason="needs slirp4netns (apt install slirp4netns) and /dev/net/tun",
-)
+needs_tun = pytest.mark.skipif(not os.access("/dev/net/tun", os.R_OK | os.W_OK), reason="needs /dev/net/tun")
 
 
 def bench_of(folder: Path, level: str = "bwrap") -> Bench:
@@ -75,7 +72,8 @@ def network_of(machine: Machine) -> Generator[None]:
             assert LIBC.setns(before.fileno(), CLONE_NEWNET) == 0
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_the_outside_is_reached(tmp_path: Path) -> None:
     require_lab()
     with Lab() as lab:
@@ -91,7 +89,8 @@ async def test_the_outside_is_reached(tmp_path: Path) -> None:
     assert "Network: the job's own, with a way out by slirp4netns" in bench.log.lines
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_neither_loopback_nor_abstract_sockets_of_the_machine_are_reached(tmp_path: Path) -> None:
     """The machine would be 10.0.2.2, if slirp4netns were let, and its name server is 10.0.2.3."""
     listener, abstract = socket.create_server(("127.0.0.1", 0)), socket.socket(socket.AF_UNIX)
@@ -109,7 +108,8 @@ async def test_neither_loopback_nor_abstract_sockets_of_the_machine_are_reached(
     assert bench.log.lines[-1] == "ConnectionRefusedError: [Errno 111] Connection refused"
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_two_jobs_listen_on_the_same_port(tmp_path: Path) -> None:
     """Also on one below 1024, as any user."""
     serve = "import socket, time; listener = socket.create_server(('127.0.0.1', 80)); "
@@ -127,7 +127,8 @@ async def test_two_jobs_listen_on_the_same_port(tmp_path: Path) -> None:
         nursery.cancel_scope.cancel()
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_a_port_that_the_job_is_given_is_that_of_the_machine(tmp_path: Path) -> None:
     """As those of its services are."""
     make_workspace(workspace := Workspace(tmp_path / "job"))
@@ -156,7 +157,8 @@ esac
 """
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_a_job_reaches_its_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A script plays the container engine, and this process the service."""
     listener = socket.create_server(("127.0.0.1", 0))
@@ -171,7 +173,8 @@ async def test_a_job_reaches_its_services(tmp_path: Path, monkeypatch: pytest.Mo
     assert GREETING in bench.log.text
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 async def test_actions_reach_what_coterie_serves_them(tmp_path: Path) -> None:
     action = "name: client\nruns: {using: node20, main: index.mjs}\n"
     script = "console.log('answered', (await fetch(process.env.ACTIONS_RESULTS_URL)).status)"
@@ -199,7 +202,8 @@ mountpoint $PWD/below
 """
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make mounts")
 def test_the_machine_keeps_its_mounts(tmp_path: Path) -> None:
     """The sandbox of slirp4netns takes them from root, where they are shared. Here that is a copy of them."""
@@ -225,7 +229,8 @@ def said_by_ordinary_user(program: str, folder: Path) -> str:
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
 
 
-@needs_gateway
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
 def test_an_ordinary_user_can_give_it_too(tmp_path: Path) -> None:
     assert said_by_ordinary_user(shutil.which("slirp4netns"), tmp_path).split() == ["1000", "lo", "tap0"]
 

@@ -26,9 +26,10 @@ read done <"${0%/*}/answered"
 SUDO = "import as_root; as_root.may_change_machine = lambda: True; as_root.main()"
 """Lets sudo change the machine, as if there were layers over it."""
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or not os.path.exists(SYSTEM_PYTHON), reason="only root can be another user"
-)
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user"),
+    pytest.mark.needs_tool(SYSTEM_PYTHON),
+]
 
 
 @pytest.fixture

@@ -1,0 +1,31 @@
+"""Handles tests that need an external tool: a program, a browser, or an npm or PyPI package.
+
+Without the tool the test is skipped. If `REQUIRE_TEST_TOOLS` is set, as it is by `.ci/run`, the test fails instead, so
+that a broken installation cannot go unnoticed. For a capability that the kernel or the user lacks, use `pytest.skip`.
+"""
+
+import os
+import shutil
+from typing import Final, NoReturn
+
+import pytest
+
+REQUIRE_TOOLS_VARIABLE: Final = "REQUIRE_TEST_TOOLS"
+
+
+def report_missing_tool(reason: str) -> NoReturn:
+    """Skips the current test, or fails it if tools are required."""
+    if os.environ.get(REQUIRE_TOOLS_VARIABLE):
+        pytest.fail(f"{reason} ({REQUIRE_TOOLS_VARIABLE} is set, so the test cannot be skipped)", pytrace=False)
+    pytest.skip(reason)
+
+
+def require_tool(*alternatives: str) -> str:
+    """Returns the path of the first of these programs that is installed.
+
+    The marker `@pytest.mark.needs_tool(...)` calls this before the test's fixtures are set up.
+    """
+    for program in alternatives:
+        if path := shutil.which(program):
+            return path
+    report_missing_tool(f"{' or '.join(alternatives)} is not installed")
