@@ -24,7 +24,7 @@ from coterie.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 async def main():
-    mappers = all_mappers(default_gateway(), NetworkSettings(coterie=Cid("")), Random(), b"secret")
+    mappers = all_mappers(default_gateway(), NetworkSettings(coterie=Cid("")), Random(sys.argv[1]), b"secret")
     mapper = next(each for each in mappers if each.protocol == sys.argv[1])
     forwarded = await mapper.forward(7000, 7002, 60)
     print(forwarded.host, forwarded.outside_port, flush=True)
@@ -42,7 +42,7 @@ from coterie.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 settings = NetworkSettings(coterie=Cid(""), mapping_lifetime_s=8)
-rng = Random()
+rng = Random(1)
 addresses = OwnAddresses(list, ())
 part = PortForwarding(
     settings, addresses, lambda: ["/ip4/0.0.0.0/tcp/7000"], rng, lambda it: all_mappers(it, settings, rng, b"secret")

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import random
-import shutil
+import secrets
 import signal
 import socket
 import sqlite3
@@ -25,6 +25,8 @@ from support.real_daemon import Daemon, coterie, daemons, until
 pytestmark = pytest.mark.daemons
 
 EXIT_NOT_ALLOWED, EXIT_DISK = 4, 74
+OTHER_USER = 12345
+KILL_TIME_SEED = 1
 QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 
 
@@ -43,7 +45,7 @@ def flow(folder: Path, name: str, text: str) -> Path:
 
 def sleeping(folder: Path, name: str, seconds: int = 600) -> tuple[Path, str]:
     """A workflow whose step sleeps, and the argument by which to find its process."""
-    marker = f"{seconds}.{random.randrange(10**9):09}"
+    marker = f"{seconds}.{secrets.randbelow(10**9):09}"  # unique among concurrent test runs
     text = f"on: push\njobs: {{sleep: {{runs-on: ubuntu-latest, steps: [{{run: sleep {marker}}}]}}}}\n"
     return flow(folder, name, text), marker
 
@@ -144,19 +146,24 @@ def test_a_read_only_directory_is_told(tmp_path: Path) -> None:
             coterie(*command).refused(EXIT_DISK, "read-only")
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory to another user")
+@pytest.mark.needs_tool("setpriv")
 def test_a_directory_of_another_user_is_told() -> None:
-    if os.geteuid() != 0 or shutil.which("setpriv") is None:
-        pytest.skip("needs another user")
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder).chmod(0o711)  # pytest's own directories let nobody else in
-        found(Path(folder) / "a", "home")
-        command = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
-        stranger = Daemon(Path(folder) / "a", wrapped_in=command)
-        with daemons(stranger):
-            ended = stranger.start().ended()
-    if "coterie" not in ended.stderr:
-        pytest.skip("another user can't start this interpreter")
-    ended.refused(2, "not readable")
+    """The daemon runs as the owner of the checkout, because other users may be unable to read the code or Python.
+
+    It has no capabilities, so file permissions apply to it even if that owner is root.
+    """
+    owner = Path(__file__).stat()
+    unprivileged = ("setpriv", f"--reuid={owner.st_uid}", f"--regid={owner.st_gid}", "--clear-groups")
+    with tempfile.TemporaryDirectory() as directory:  # pytest's directories are accessible only to root
+        data_dir = Path(directory) / "a"
+        found(data_dir, "home")
+        os.chown(directory, owner.st_uid, owner.st_gid)
+        for path in (data_dir, *data_dir.rglob("*")):
+            os.chown(path, OTHER_USER, OTHER_USER)
+        daemon = Daemon(data_dir, wrapped_in=(*unprivileged, "--bounding-set=-all", "--inh-caps=-all"))
+        with daemons(daemon):
+            daemon.start().ended().refused(2, "not readable")
 
 
 def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
@@ -248,7 +255,7 @@ jobs:
   c: {runs-on: ubuntu-latest, needs: a, steps: [{run: sleep 0.3}]}
   d: {runs-on: ubuntu-latest, needs: [b, c], steps: [{run: echo end}]}
 """
-    chance, one, acknowledged = random.Random(), Daemon(home), list[str]()
+    chance, one, acknowledged = random.Random(KILL_TIME_SEED), Daemon(home), list[str]()
     sleeper, marker = sleeping(tmp_path, "sleep.yml")
     with daemons(one):
         for _ in range(2):

@@ -87,6 +87,8 @@ def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: GitHubDouble,
         (run,) = ended(first, 1)
         assert "second" in first.coterie("workflow", "logs", run["run"], "show").stdout
 
+        for daemon in three.daemons:  # the survivors must know the result before the poller is killed
+            daemon.finished(run["run"], TAKEOVER_S_MAX)
         first.stop(signal.SIGKILL)
         three.daemons.remove(first)
         push(github, "acme/app", "third\n")  # nobody looks now

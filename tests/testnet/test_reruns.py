@@ -62,12 +62,16 @@ def test_nothing_that_succeeded_runs_again_though_a_daemon_dies(three: Three, tm
 
     ran.unlink()
     (tmp_path / "mended").touch()
-    until(lambda: second.client.run(run)["status"], lambda status: status == "failure", RUN_S_MAX)
+    assert second.finished(run, RUN_S_MAX)["status"] == "failure"
     ended = second.coterie("workflow", "rerun", run, "--failed")
     assert ended.code == 0, ended.stderr
     again = ended.stdout.strip()
     until(ran.exists, bool, RUN_S_MAX)
-    victim = three.holder(second.client.run(again), "test (y)")
+    for daemon in three.daemons:  # the survivors must know the claim before its holder is killed
+        claimed = daemon.run_until(
+            again, lambda it: any(job["id"] == "test (y)" and job["peer"] for job in it["jobs"]), RUN_S_MAX
+        )
+    victim = three.holder(claimed, "test (y)")
     victim.stop(signal.SIGKILL)
     (tmp_path / "go").touch()
     left = next(daemon for daemon in (third, second) if daemon is not victim)

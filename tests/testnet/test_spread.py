@@ -152,7 +152,7 @@ def test_peers_share_the_steps_and_survive_the_loss_of_one(three: Shop, tree: Pa
     (first,) = until(lambda: keys_in(tmp_path), bool, RUN_S_MAX)
     holder = next(daemon for daemon in three.daemons if daemon.data_dir.name == first[2])
     left = next(daemon for daemon in three.daemons if daemon is not holder)
-    held = left.client.run(run)
+    held = left.run_until(run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX)
     job = next(job for job in held["jobs"] if job["id"] == "slow")
     assert job["peer"] == holder.client.status()["peer"]
     os.kill(holder.pid, signal.SIGKILL)

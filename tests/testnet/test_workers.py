@@ -109,7 +109,9 @@ def test_a_task_goes_on_when_its_worker_is_killed(pair: tuple[Daemon, Daemon], p
     task = Client(one.socket).submit_task("precious")
     assert worker.stdout is not None
     assert worker.stdout.readline().strip() == task.id
-    assert task.refresh().status == "running", "the pipe has ended, and the script lives"
+    # The claim reaches the first daemon by gossip. The pipeline has exited, but the script still holds the task.
+    until(lambda: task.refresh().status, lambda status: status == "running", WAIT_S)
+    assert task.document["attempt"] == 1
     worker.kill()
     again = Client(one.socket).next_task(wait=WAIT_S)
     assert again is not None
@@ -123,6 +125,7 @@ def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[Daem
     task = Client(one.socket).submit_task("precious", tags=["x"])
     lost = Client(two.socket).next_task(["x"], wait=WAIT_S)
     assert lost is not None
+    until(lambda: task.refresh().status, lambda status: status == "running", WAIT_S)
     two.stop(signal.SIGKILL)
     again = Client(one.socket).next_task(["x"], wait=WAIT_S)
     assert again is not None

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -266,7 +267,11 @@ async def test_bytes_that_are_no_handshake() -> None:
         victim.answers = echo
         await connect(victim, friend)
         port = victim.libp2p.ports()[0]
-        for garbage in (b"GET / HTTP/1.1\r\n\r\n", os.urandom(4096), b"\x13/multistream/1.0.0\n\x11/plaintext/2.0.0\n"):
+        for garbage in (
+            b"GET / HTTP/1.1\r\n\r\n",
+            Random(1).randbytes(4096),
+            b"\x13/multistream/1.0.0\n\x11/plaintext/2.0.0\n",
+        ):
             with trio.fail_after(DEADLINE_S):
                 stream = await trio.open_tcp_stream("127.0.0.1", port)
                 await stream.send_all(garbage)

@@ -17,7 +17,6 @@ from coterie.network.addresses import Multiaddr, parts_of
 from coterie.network.report import Tally
 from coterie.network.transport import listening
 from coterie.network.transport.admission import HostAdmission
-from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from libp2p.io.abc import ReadWriteCloser
@@ -29,12 +28,13 @@ pytestmark = pytest.mark.libp2p
 async def test_peers_meet_over_ipv6(address: str) -> None:
     settings = replace(SETTINGS, listen=(address,))
     try:
-        async with libp2p_station(1, settings) as one, libp2p_station(2, settings) as other:
-            await connect(one, other)
-            (contact,) = one.libp2p.inside.connections
-            assert {link.host for link in contact.links} == {"::1"}
-    except UserError as error:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError as error:
         pytest.skip(f"this machine has no IPv6: {error}")
+    async with libp2p_station(1, settings) as one, libp2p_station(2, settings) as other:
+        await connect(one, other)
+        (contact,) = one.libp2p.inside.connections
+        assert {link.host for link in contact.links} == {"::1"}
 
 
 @pytest.mark.parametrize("address", ["/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/tcp/0/ws"])

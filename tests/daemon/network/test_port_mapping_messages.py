@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
+from itertools import count
 from random import Random
 
 import pytest
@@ -34,9 +35,10 @@ def test_pcp_asks_as_section_11_1_says() -> None:
 
 def test_pcp_names_a_mapping_alike_after_a_restart() -> None:
     """A gateway keeps a port for who names it as before, and says NOT_AUTHORIZED to all others (section 11.3)."""
+    seeds = count()  # each restart has a different random state
 
     def nonce(secret: bytes = b"ours", gateway: str = "192.168.7.1", port: int = 7411) -> bytes:
-        return pcp.PcpMapper(IPv4Address(gateway), 1.0, Random(), secret).nonce(port)
+        return pcp.PcpMapper(IPv4Address(gateway), 1.0, Random(next(seeds)), secret).nonce(port)
 
     assert nonce() == nonce()
     assert len({nonce(), nonce(b"theirs"), nonce(gateway="10.0.0.1"), nonce(port=7412)}) == 4
