@@ -29,7 +29,7 @@ WITH_SECRET = SubmitRequest("ci.yml", FILE, "push", secrets={"TOKEN": "hush"})
 
 
 @pytest.fixture
-def house(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> House:
+def house(tmp_path: Path) -> House:
     return House(tmp_path, coterie(), FOUNDER, slots=0)
 
 
@@ -43,7 +43,9 @@ def peer(number: int) -> PeerId:
     return key(number).peer_id
 
 
-async def test_the_secrets_that_a_removed_machine_could_read(house: House, tmp_path: Path) -> None:
+async def test_the_secrets_that_a_removed_machine_could_read(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     members = membership(house, tmp_path)
     async with house.home.up():
         run = await house.service.submit(WITH_SECRET)
@@ -65,7 +67,9 @@ async def test_a_founder_that_left_is_not_called_as_the_coterie(tmp_path: Path) 
     assert former.name == f"the founder of {house.home.replica.state.coterie_name}"
 
 
-async def test_members_go_by_name_id_or_its_end(house: House, tmp_path: Path) -> None:
+async def test_members_go_by_name_id_or_its_end(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     members = membership(house, tmp_path)
     async with house.home.up():
         assert (await members.set_roles(f"…{peer(CARL)[-8:]}", ("submit",))).roles == ("submit",)
@@ -79,7 +83,9 @@ async def test_members_go_by_name_id_or_its_end(house: House, tmp_path: Path) ->
             await members.remove(peer(FOUNDER), "", "")
 
 
-async def test_who_is_gone_is_told_from_who_never_was(house: House, tmp_path: Path) -> None:
+async def test_who_is_gone_is_told_from_who_never_was(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     members = membership(house, tmp_path)
     async with house.home.up():
         await members.remove("peer 4", "", "")
@@ -87,14 +93,18 @@ async def test_who_is_gone_is_told_from_who_never_was(house: House, tmp_path: Pa
             await members.set_roles("peer 4", ("submit",))
 
 
-async def test_a_member_with_an_older_release_is_named_also_while_it_is_off(house: House, tmp_path: Path) -> None:
+async def test_a_member_with_an_older_release_is_named_also_while_it_is_off(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     house.home.store.note(NOTE, peer(BEN))  # as a daemon before this one heard
     members = membership(house, tmp_path)
     async with house.home.up():
         assert (await members.remove("peer 4", "", "")).unaware == ("peer 3",)
 
 
-async def test_another_machine_takes_the_place_of_a_lost_one(house: House, tmp_path: Path) -> None:
+async def test_another_machine_takes_the_place_of_a_lost_one(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     members = membership(house, tmp_path)
     async with house.home.up():
         replaced = await members.replace("peer 3", "", "")
@@ -122,7 +132,9 @@ async def test_nothing_counts_since_a_run(tmp_path: Path) -> None:
             await members.remove("peer 3", house.service.runs(10)[0].run, "")
 
 
-async def test_registered_workflows_are_sealed_for_those_who_are_left(house: House, tmp_path: Path) -> None:
+async def test_registered_workflows_are_sealed_for_those_who_are_left(
+    autojump_clock: trio.testing.MockClock, house: House, tmp_path: Path
+) -> None:
     home = house.home
     registered = RegisteredWorkflows(home.peer, house.blobs, home.copies, home.key, house.submitter)
 

@@ -41,7 +41,7 @@ FIVE_MS = 300_000
 
 
 @pytest.fixture
-def house(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> House:
+def house(tmp_path: Path) -> House:
     return House(tmp_path)
 
 
@@ -72,7 +72,9 @@ def runs(house: House) -> tuple[RunView, ...]:
     return house.service.runs(100)
 
 
-async def test_a_registered_workflow_runs_when_its_time_comes(house: House) -> None:
+async def test_a_registered_workflow_runs_when_its_time_comes(
+    autojump_clock: trio.testing.MockClock, house: House
+) -> None:
     registered = registered_in(house)
     async with house.home.up():
         view = await registered.register(wish())
@@ -95,7 +97,7 @@ async def test_a_registered_workflow_runs_when_its_time_comes(house: House) -> N
         assert len(runs(house)) == 1
 
 
-async def test_events_start_whom_they_are_for_and_say_why(house: House) -> None:
+async def test_events_start_whom_they_are_for_and_say_why(autojump_clock: trio.testing.MockClock, house: House) -> None:
     registered = registered_in(house)
 
     async def outcome(event: str, payload: Mapping[str, Any], *changed: str) -> tuple[bool, str]:
@@ -119,7 +121,9 @@ async def test_events_start_whom_they_are_for_and_say_why(house: House) -> None:
         assert submission_of(house, run.run).git["sha"] == "2" * 40
 
 
-async def test_a_dispatch_has_typed_inputs_and_texts_in_its_event(house: House) -> None:
+async def test_a_dispatch_has_typed_inputs_and_texts_in_its_event(
+    autojump_clock: trio.testing.MockClock, house: House
+) -> None:
     registered = registered_in(house)
     async with house.home.up():
         await registered.register(wish())
@@ -136,7 +140,9 @@ async def test_a_dispatch_has_typed_inputs_and_texts_in_its_event(house: House) 
         )
 
 
-async def test_one_workflow_is_started_by_its_name_with_the_inputs_that_it_tells(house: House) -> None:
+async def test_one_workflow_is_started_by_its_name_with_the_inputs_that_it_tells(
+    autojump_clock: trio.testing.MockClock, house: House
+) -> None:
     registered = registered_in(house)
     async with house.home.up():
         await registered.register(wish())
@@ -150,7 +156,7 @@ async def test_one_workflow_is_started_by_its_name_with_the_inputs_that_it_tells
             await registered.trigger(TriggerRequest("workflow_dispatch", workflow="third"))
 
 
-async def test_the_end_of_a_run_starts_what_waits_for_it(house: House) -> None:
+async def test_the_end_of_a_run_starts_what_waits_for_it(autojump_clock: trio.testing.MockClock, house: House) -> None:
     report = """
 name: report
 on: {workflow_run: {workflows: [nightly], types: [completed]}}
@@ -171,7 +177,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["workflow_run"]["id"] == run.run
 
 
-async def test_what_cannot_start_by_itself_is_refused(house: House) -> None:
+async def test_what_cannot_start_by_itself_is_refused(autojump_clock: trio.testing.MockClock, house: House) -> None:
     registered = registered_in(house)
     async with house.home.up():
         with pytest.raises(InvalidWorkflow):
@@ -184,7 +190,7 @@ async def test_what_cannot_start_by_itself_is_refused(house: House) -> None:
         assert registered.registered() == ()
 
 
-async def test_what_is_taken_off_starts_no_more(house: House) -> None:
+async def test_what_is_taken_off_starts_no_more(autojump_clock: trio.testing.MockClock, house: House) -> None:
     registered = registered_in(house)
     async with house.home.up():
         await registered.register(wish())
@@ -209,7 +215,9 @@ async def test_what_another_machine_registered_of_a_repository_stays(
             await registered.enrol("app:theirs", LENT, None)
 
 
-async def test_an_event_reads_only_workflows_that_listen_and_each_once(house: House) -> None:
+async def test_an_event_reads_only_workflows_that_listen_and_each_once(
+    autojump_clock: trio.testing.MockClock, house: House
+) -> None:
     registered = registered_in(house)
     async with house.home.up():
         await registered.register(wish())
