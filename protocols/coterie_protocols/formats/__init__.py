@@ -1,1 +1,1 @@
-"""Formats that others defined: protobuf, DAG-PB and UnixFS. Our own messages are not here."""
+"""Externally defined data formats: protobuf, DAG-PB and UnixFS. Coterie's own messages are defined elsewhere."""

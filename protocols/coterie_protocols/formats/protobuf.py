@@ -1,7 +1,8 @@
-"""The little of protobuf that formats of others need, and the nodes of UnixFS files in it: DAG-PB.
+"""A minimal protobuf codec, and the DAG-PB nodes of UnixFS files that are encoded with it.
 
-Sources: protobuf.dev/programming-guides/encoding, ipld.io/specs/codecs/dag-pb/spec and specs.ipfs.tech/unixfs. Only the
-fields that files have are known here; readers of protobuf pass over the others.
+Only the fields that files use are supported. As usual in protobuf, unknown fields are skipped.
+
+Sources: protobuf.dev/programming-guides/encoding, ipld.io/specs/codecs/dag-pb/spec and specs.ipfs.tech/unixfs.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,7 +16,7 @@ _VARINT_BYTES_MAX: Final = 10
 RAW_PREFIX: Final = b"\x01\x55\x12\x20"
 DAG_PB_PREFIX: Final = b"\x01\x70\x12\x20"
 V0_PREFIX: Final = b"\x12\x20"
-"""A CID of version 0 is a bare SHA-256 multihash, and always of DAG-PB."""
+"""The prefix of a version 0 CID, which is a bare SHA-256 multihash and always refers to a DAG-PB block."""
 DIGEST_BYTES: Final = 32
 
 FILE: Final = 2
@@ -24,52 +25,51 @@ _FILE_KINDS: Final = ("raw", "file")
 
 
 def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """The fields of a protobuf message: numbers, and integers or bytes. Raises BadMessage."""
-    at = 0
-    while at < len(data):
-        tag, at = read_varint_untrusted(data, at)
+    """Yield the field number and value of each field in a protobuf message. Raise BadMessage if it is malformed."""
+    offset = 0
+    while offset < len(data):
+        tag, offset = read_varint_untrusted(data, offset)
         match tag & 7:
             case 0:
-                value, at = read_varint_untrusted(data, at)
+                value, offset = read_varint_untrusted(data, offset)
                 yield tag >> 3, value
             case 2:
-                length, at = read_varint_untrusted(data, at)
-                if at + length > len(data):
-                    raise BadMessage("a protobuf field beyond the end of its message")
-                yield tag >> 3, data[at : at + length]
-                at += length
-            case wire:
-                raise BadMessage(f"a protobuf field of wire type {wire}")
+                length, offset = read_varint_untrusted(data, offset)
+                if offset + length > len(data):
+                    raise BadMessage("protobuf field extends past the end of its message")
+                yield tag >> 3, data[offset : offset + length]
+                offset += length
+            case wire_type:
+                raise BadMessage(f"unsupported protobuf wire type {wire_type}")
 
 
-def read_varint_untrusted(data: bytes, at: int) -> tuple[int, int]:
-    """The integer that begins at `at`, and where it ends. Raises BadMessage."""
+def read_varint_untrusted(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the varint at `offset` and the offset that follows it. Raise BadMessage if it is malformed."""
     value = 0
-    for place, byte in enumerate(data[at : at + _VARINT_BYTES_MAX]):
-        value |= (byte & 0x7F) << (7 * place)
+    for index, byte in enumerate(data[offset : offset + _VARINT_BYTES_MAX]):
+        value |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
-            return value, at + place + 1
-    raise BadMessage("a broken protobuf integer")
+            return value, offset + index + 1
+    raise BadMessage("malformed protobuf varint")
 
 
 def varint(value: int) -> bytes:
-    """An integer, seven bits a byte, the lowest first."""
-    written = bytearray()
+    """Encode an integer with seven bits per byte, least significant group first."""
+    encoded = bytearray()
     while value >= 0x80:
-        written.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    written.append(value)
-    return bytes(written)
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def sized(data: bytes) -> bytes:
-    """`data` with its length before it."""
     return varint(len(data)) + data
 
 
 @dataclass(frozen=True, slots=True)
 class DagLink:
-    """A part of a file: its binary CID, the bytes of the file in it, and the bytes of all its blocks."""
+    """A link to a chunk of a file: its binary CID, its size in file bytes, and the total size of its blocks."""
 
     cid: bytes
     size_bytes: int
@@ -78,13 +78,16 @@ class DagLink:
 
     @property
     def is_raw(self) -> bool:
-        """Is the block nothing but bytes of the file?"""
+        """Whether the linked block contains only raw file data."""
         return self.cid.startswith(RAW_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)
 class DagNode:
-    """A file, or a part of one: first `data`, then what the links name. Directories have the same form."""
+    """A file or a chunk of a file. Its content is `data` followed by the linked blocks.
+
+    Directories use the same structure.
+    """
 
     kind: str
     data: bytes
@@ -92,21 +95,21 @@ class DagNode:
 
     @property
     def is_file(self) -> bool:
-        """Is it a file? Else it is a directory, or something stranger."""
+        """Whether the node is a file, as opposed to a directory, symbolic link or other kind."""
         return self.kind in _FILE_KINDS
 
 
 def encode_file_node(links: Sequence[DagLink]) -> bytes:
-    """The one encoding of an inner node, as `ipfs add` writes it."""
+    """Encode an internal node canonically, exactly as `ipfs add` does."""
     size = sum(link.size_bytes for link in links)
     sizes = b"".join(b"\x20" + varint(link.size_bytes) for link in links)
-    file = b"\x08\x02\x18" + varint(size) + sizes
-    parts = (b"\x0a" + sized(link.cid) + b"\x12\x00\x18" + varint(link.blocks_bytes) for link in links)
-    return b"".join(b"\x12" + sized(part) for part in parts) + b"\x0a" + sized(file)
+    file_message = b"\x08\x02\x18" + varint(size) + sizes
+    encoded_links = (b"\x0a" + sized(link.cid) + b"\x12\x00\x18" + varint(link.blocks_bytes) for link in links)
+    return b"".join(b"\x12" + sized(encoded_link) for encoded_link in encoded_links) + b"\x0a" + sized(file_message)
 
 
 def decode_node_untrusted(block: bytes) -> DagNode:
-    """Decodes a DAG-PB block. Raises BadMessage."""
+    """Decode a DAG-PB block. Raise BadMessage if it is malformed."""
     links: list[tuple[bytes, int, str]] = []
     message: bytes | None = None
     for number, value in fields_untrusted(block):
@@ -115,22 +118,22 @@ def decode_node_untrusted(block: bytes) -> DagNode:
         elif number == 1 and isinstance(value, bytes):
             message = value
     if message is None:
-        raise BadMessage("a DAG-PB node that is no part of a file")
+        raise BadMessage("DAG-PB node has no UnixFS data")
     kind, data, sizes = _unixfs(message)
     if kind not in _FILE_KINDS:
         sizes = [0] * len(links)
     if len(sizes) != len(links):
-        raise BadMessage(f"a file node with {len(links)} links and {len(sizes)} sizes")
-    joint = (DagLink(cid, size, blocks, name) for (cid, blocks, name), size in zip(links, sizes, strict=True))
-    return DagNode(kind, data, tuple(joint))
+        raise BadMessage(f"file node has {len(links)} links but {len(sizes)} sizes")
+    dag_links = (DagLink(cid, size, blocks, name) for (cid, blocks, name), size in zip(links, sizes, strict=True))
+    return DagNode(kind, data, tuple(dag_links))
 
 
 def digest_untrusted(cid: bytes) -> bytes:
-    """The SHA-256 in a binary CID of a raw or DAG-PB block. Raises BadMessage."""
+    """Return the SHA-256 digest in the binary CID of a raw or DAG-PB block. Raise BadMessage for any other CID."""
     for prefix in (RAW_PREFIX, DAG_PB_PREFIX, V0_PREFIX):
         if cid.startswith(prefix) and len(cid) == len(prefix) + DIGEST_BYTES:
             return cid[-DIGEST_BYTES:]
-    raise BadMessage(f"a link that is neither raw nor DAG-PB by SHA-256: {cid[:8].hex()}")
+    raise BadMessage(f"link is not the SHA-256 CID of a raw or DAG-PB block: {cid[:8].hex()}")
 
 
 def _link(data: bytes) -> tuple[bytes, int, str]:
@@ -159,8 +162,8 @@ def _unixfs(message: bytes) -> tuple[str, bytes, list[int]]:
 
 
 def _packed(data: bytes) -> list[int]:
-    values, at = list[int](), 0
-    while at < len(data):
-        value, at = read_varint_untrusted(data, at)
+    values, offset = list[int](), 0
+    while offset < len(data):
+        value, offset = read_varint_untrusted(data, offset)
         values.append(value)
     return values

@@ -1,8 +1,10 @@
-"""Names blobs as `ipfs add --cid-version=1` names files, so that IPFS nodes can exchange them with us.
+"""Compute blob CIDs the same way as `ipfs add --cid-version=1`, so that blobs can be exchanged with IPFS nodes.
 
-A file is cut into leaves of 262,144 bytes, the last maybe shorter. One leaf alone is its own name: CIDv1, raw. Else
-nodes of at most 174 links stand over the leaves, nodes over the nodes, until one is left, which names the file. All
-leaves are equally deep. Source: the balanced layout of github.com/ipfs/boxo (ipld/unixfs/importer/balanced).
+A file is split into leaves of 262,144 bytes; the last leaf may be shorter. A file with a single leaf is identified by
+the raw CIDv1 of that leaf. Otherwise, the leaves form a tree with at most 174 links per node, and the root identifies
+the file. All leaves have the same depth.
+
+Source: the balanced layout of github.com/ipfs/boxo (ipld/unixfs/importer/balanced).
 """
 
 import hashlib
@@ -18,30 +20,33 @@ LEAF_BYTES: Final = 262_144
 LINKS_MAX: Final = 174
 
 OnNode = Callable[[bytes, bytes], None]
-"""Is told of every inner node: its SHA-256, and its bytes."""
+"""A callback that receives the SHA-256 digest and the bytes of each internal node."""
 
 
 def _pass_by(digest: bytes, node: bytes) -> None:
-    """Keeps no nodes: for callers that want the name alone."""
+    """Discard the node. This is the default for callers that only need the CID."""
 
 
 class FileTree:
-    """The nodes over the leaves of one file, in memory for one node of each level."""
+    """The tree over the leaves of one file. Only one node per level is held in memory."""
 
     def __init__(self, on_node: OnNode = _pass_by) -> None:
         self._levels: list[list[DagLink]] = [[]]
         self._on_node = on_node
 
-    def add(self, part: DagLink, level: int = 0) -> None:
-        """Takes the next leaf."""
+    def add(self, child: DagLink, level: int = 0) -> None:
+        """Append a link to a level of the tree. Level 0 holds the leaves."""
         if level == len(self._levels):
             self._levels.append([])
         elif len(self._levels[level]) == LINKS_MAX:
             self._fold(level)
-        self._levels[level].append(part)
+        self._levels[level].append(child)
 
     def root(self) -> DagLink:
-        """The whole file, which has at least one leaf; nothing can be added afterwards."""
+        """Finish the tree and return the link to its root.
+
+        The tree must have at least one leaf. No leaves can be added afterward.
+        """
         level = 0
         while level + 1 < len(self._levels) or len(self._levels[level]) > 1:
             self._fold(level)
@@ -58,19 +63,19 @@ class FileTree:
 
 
 class Naming(Protocol):
-    """Names bytes that pass by."""
+    """An incremental hasher that computes the CID of a byte stream."""
 
     def update(self, data: bytes) -> None:
-        """Takes the next bytes, however many."""
+        """Hash the next chunk, which can have any size."""
         ...
 
     def cid(self) -> Cid:
-        """The name of all that came; nothing may come afterwards."""
+        """Return the CID of all data hashed so far. `update` must not be called afterward."""
         ...
 
 
 class FileNaming:
-    """Names a blob in constant memory."""
+    """A hasher that computes the UnixFS CID of a blob in constant memory."""
 
     def __init__(self, on_node: OnNode = _pass_by) -> None:
         self._tree = FileTree(on_node)
@@ -78,18 +83,18 @@ class FileNaming:
         self._leaf_bytes = 0
 
     def update(self, data: bytes) -> None:
-        """Takes the next bytes; whole leaves at once are fastest."""
-        rest = memoryview(data)
-        while rest:
+        """Hash the next chunk. Passing whole leaves is fastest."""
+        remaining = memoryview(data)
+        while remaining:
             if self._leaf_bytes == LEAF_BYTES:
                 self._end_leaf()
-            part = rest[: LEAF_BYTES - self._leaf_bytes]
-            self._leaf.update(part)
-            self._leaf_bytes += len(part)
-            rest = rest[len(part) :]
+            chunk = remaining[: LEAF_BYTES - self._leaf_bytes]
+            self._leaf.update(chunk)
+            self._leaf_bytes += len(chunk)
+            remaining = remaining[len(chunk) :]
 
     def cid(self) -> Cid:
-        """The name of all that came; nothing may come afterwards."""
+        """Return the CID of all data hashed so far. `update` must not be called afterward."""
         self._end_leaf()
         return Cid(libipld.encode_cid(self._tree.root().cid))
 
@@ -99,27 +104,25 @@ class FileNaming:
 
 
 class WholeNaming:
-    """Names bytes by the hash of them all, as blobs of any size once were."""
+    """A hasher that computes a raw CID from a single hash of all data: the legacy scheme for blobs of any size."""
 
     def __init__(self) -> None:
         self._hash = hashlib.sha256()
 
     def update(self, data: bytes) -> None:
-        """Takes the next bytes."""
         self._hash.update(data)
 
     def cid(self) -> Cid:
-        """The name of all that came."""
         return cid_of_blob(self._hash.digest())
 
 
 def naming_like(cid: Cid) -> Naming:
-    """The naming that leads to `cid` if the bytes are right. Old events name large blobs by the hash of all bytes."""
+    """Return a hasher that can verify data against `cid`. Old events identify large blobs by a single raw hash."""
     return FileNaming() if link(cid).startswith(DAG_PB_PREFIX) else WholeNaming()
 
 
 def cid_of_file(data: bytes) -> Cid:
-    """The name of these bytes as a blob."""
-    naming = FileNaming()
-    naming.update(data)
-    return naming.cid()
+    """Return the CID of a blob with this content."""
+    hasher = FileNaming()
+    hasher.update(data)
+    return hasher.cid()

@@ -1,1 +1,1 @@
-"""Reads GitHub Actions files, checks them, and plans their jobs. Which peer runs a job is not decided here."""
+"""Parse and validate GitHub Actions files and plan their jobs. Scheduling jobs on peers happens elsewhere."""

@@ -1,6 +1,6 @@
-"""Reads `action.yml` into its typed form: the inputs and outputs of an action, and how to run it.
+"""Parse `action.yml`, which declares the inputs and outputs of an action and how to run it.
 
-Source: docs.github.com, "Metadata syntax for GitHub Actions"; actions/runner, ActionManifestManager.cs.
+Sources: docs.github.com, "Metadata syntax for GitHub Actions"; actions/runner, ActionManifestManager.cs.
 """
 
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ from coterie_protocols.workflow import availability as scopes
 from coterie_protocols.workflow.checker import check
 from coterie_protocols.workflow.diagnostics import Diagnostics, UnplannableWorkflow
 from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.node_values import condition as condition_of
+from coterie_protocols.workflow.node_values import condition as read_if_condition
 from coterie_protocols.workflow.node_values import fields, literal, optional, template, templates, texts
 from coterie_protocols.workflow.shapes import (
     ANYTHING,
@@ -31,28 +31,28 @@ from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
 
 @dataclass(frozen=True, slots=True)
 class ActionInput:
-    """An input: `default` is a template, `deprecated` what to tell those who give it."""
+    """An action input. `default` is a template, and `deprecated` is the warning shown when the input is set."""
 
     default: str = ""
     deprecated: str = ""
 
 
 NODE_MIN: Final = 20
-"""The oldest that GitHub still has: actions for older ones run with it."""
+"""The oldest Node.js version that GitHub provides. Actions that specify an older version run on this one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Composite:
-    """An action made of steps."""
+    """A composite action."""
 
     steps: tuple[Step, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class JavaScript:
-    """An action for node: its files, relative to the action's folder, and when those before and after are run.
+    """A JavaScript action: its scripts, relative to the action's directory, and the conditions of `pre` and `post`.
 
-    `node` is the major version that GitHub runs it with.
+    `node` is the major Node.js version that GitHub runs it with.
     """
 
     main: str
@@ -65,9 +65,9 @@ class JavaScript:
 
 @dataclass(frozen=True, slots=True)
 class Docker:
-    """An action in a container. `image` is a Dockerfile relative to the action's folder, or `docker://IMAGE`.
+    """A container action. `image` is a Dockerfile relative to the action's directory, or `docker://IMAGE`.
 
-    `args` and `env` are templates over the action's inputs.
+    `args` and `env` are templates that can use the action's inputs.
     """
 
     image: str
@@ -85,7 +85,7 @@ ActionRuns = Composite | JavaScript | Docker
 
 @dataclass(frozen=True, slots=True)
 class ActionFile:
-    """An action as written; `outputs` are templates over the steps of a composite one."""
+    """A parsed action file. In a composite action, `outputs` are templates that can use the `steps` context."""
 
     runs: ActionRuns
     inputs: Mapping[str, ActionInput] = field(default_factory=dict[str, ActionInput])
@@ -130,8 +130,8 @@ _OUTPUT: Final = record({"description": TEXT, "value": TEXT.within(scopes.ACTION
 
 
 def _action(runs: Shape) -> Shape:
-    known = {"name": TEXT, "description": TEXT, "inputs": table(_INPUT), "outputs": table(_OUTPUT), "runs": runs}
-    return record(known, required=["runs"], others=ANYTHING)
+    keys = {"name": TEXT, "description": TEXT, "inputs": table(_INPUT), "outputs": table(_OUTPUT), "runs": runs}
+    return record(keys, required=["runs"], others=ANYTHING)
 
 
 _SHAPES: Final = {using: _action(runs) for using, runs in _RUNS.items()}
@@ -139,7 +139,7 @@ _UNKNOWN: Final = _action(record({"using": FILLED}, required=["using"], others=A
 
 
 def read_action_untrusted(file: str, source: str | bytes) -> ActionFile:
-    """The action, from the text of a file called `file`. Raises UnplannableWorkflow with all that is wrong."""
+    """Parse an action file. Raise UnplannableWorkflow with all of its errors; `file` is the name used in them."""
     root, problems = read_yaml_untrusted(source)
     diagnostics = Diagnostics(source if isinstance(source, str) else source.decode("utf-8", "replace"))
     for problem in problems:
@@ -154,51 +154,53 @@ def read_action_untrusted(file: str, source: str | bytes) -> ActionFile:
 
 
 def _using(diagnostics: Diagnostics, root: Node) -> str:
-    """The kind of action; complains of one that is not known."""
+    """Return `runs.using` in lower case. Report an error and return an empty string if it is not supported."""
     node = fields(fields(root).get("runs")).get("using")
     if node is None:
         return ""
     using = optional(node) or ""
     if using.lower() in _RUNS:
         return using.lower()
-    known = ", ".join(f"'{name}'" for name in _RUNS)
-    diagnostics.error(node, f"'using: {using}' is not supported, use one of {known} instead.")
+    supported = ", ".join(f"'{name}'" for name in _RUNS)
+    diagnostics.error(node, f"'using: {using}' is not supported, use one of {supported} instead.")
     return ""
 
 
 def _taken(diagnostics: Diagnostics, root: Node, using: str) -> ActionFile:
-    found = fields(root)
-    outputs = {name: fields(output).get("value") for name, output in fields(found.get("outputs")).items()}
+    nodes = fields(root)
+    outputs = {name: fields(output).get("value") for name, output in fields(nodes.get("outputs")).items()}
     return ActionFile(
-        runs=_runs(diagnostics, fields(found["runs"]), using),
-        inputs={name: _input(fields(node)) for name, node in fields(found.get("inputs")).items()},
+        runs=_runs(diagnostics, fields(nodes["runs"]), using),
+        inputs={name: _input(fields(node)) for name, node in fields(nodes.get("inputs")).items()},
         outputs={name: template(value) for name, value in outputs.items() if value is not None},
     )
 
 
-def _input(found: Mapping[str, Node]) -> ActionInput:
-    return ActionInput(optional(found.get("default")) or "", optional(found.get("deprecationMessage")) or "")
+def _input(nodes: Mapping[str, Node]) -> ActionInput:
+    return ActionInput(optional(nodes.get("default")) or "", optional(nodes.get("deprecationMessage")) or "")
 
 
-def _runs(diagnostics: Diagnostics, found: Mapping[str, Node], using: str) -> ActionRuns:
-    pre_if, post_if = ((name in found and condition_of(found[name])) or "always()" for name in ("pre-if", "post-if"))
+def _runs(diagnostics: Diagnostics, nodes: Mapping[str, Node], using: str) -> ActionRuns:
+    pre_if, post_if = (
+        (name in nodes and read_if_condition(nodes[name])) or "always()" for name in ("pre-if", "post-if")
+    )
     if using == "composite":
-        return Composite(read_steps(diagnostics, found["steps"]))
+        return Composite(read_steps(diagnostics, nodes["steps"]))
     if using == "docker":
         return Docker(
-            image=literal(found["image"]),
-            args=texts(found["args"]) if "args" in found else (),
-            env=templates(found["env"]) if "env" in found else {},
-            entrypoint=optional(found.get("entrypoint")),
-            pre=optional(found.get("pre-entrypoint")),
-            post=optional(found.get("post-entrypoint")),
+            image=literal(nodes["image"]),
+            args=texts(nodes["args"]) if "args" in nodes else (),
+            env=templates(nodes["env"]) if "env" in nodes else {},
+            entrypoint=optional(nodes.get("entrypoint")),
+            pre=optional(nodes.get("pre-entrypoint")),
+            post=optional(nodes.get("post-entrypoint")),
             pre_if=pre_if,
             post_if=post_if,
         )
     return JavaScript(
-        main=literal(found["main"]),
-        pre=optional(found.get("pre")),
-        post=optional(found.get("post")),
+        main=literal(nodes["main"]),
+        pre=optional(nodes.get("pre")),
+        post=optional(nodes.get("post")),
         pre_if=pre_if,
         post_if=post_if,
         node=max(NODE_MIN, int(using.removeprefix("node"))),

@@ -1,4 +1,4 @@
-"""Reads the `uses` of a step."""
+"""Parse the `uses` value of a step."""
 
 import re
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ class LocalAction:
 
 @dataclass(frozen=True, slots=True)
 class SelfAction:
-    """An action in the repository of the file that uses it, at the same commit; `path` begins at its top."""
+    """An action in the same repository and commit as the file that uses it. `path` is relative to the root."""
 
     path: str
 
@@ -42,7 +42,7 @@ class ImageAction:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryAction:
-    """An action in a git repository, at `path` below its top (empty for the top) and at a tag, branch or commit."""
+    """An action in a git repository at a tag, branch or commit. `path` is relative to the root and can be empty."""
 
     owner: str
     name: str
@@ -51,12 +51,12 @@ class RepositoryAction:
 
     @property
     def repository(self) -> str:
-        """`owner/name`."""
+        """The repository as `owner/name`."""
         return f"{self.owner}/{self.name}"
 
     @property
     def key(self) -> str:
-        """`owner/name[/path]` in lower case: what the action is, whatever its version."""
+        """The version-independent identity of the action: `owner/name[/path]` in lower case."""
         return f"{self.repository}/{self.path}".rstrip("/").lower()
 
     def __str__(self) -> str:
@@ -67,22 +67,25 @@ ActionReference = LocalAction | SelfAction | ImageAction | RepositoryAction
 
 
 def read_reference(uses: str) -> ActionReference | None:
-    """Reads `uses`; None if it has none of these forms."""
+    """Parse `uses`. Return None if it is not a valid action reference."""
     if uses.lower().startswith(IMAGE_PREFIX):
         return ImageAction(uses[len(IMAGE_PREFIX) :])
     if uses.startswith(("./", ".\\")):
         return LocalAction(uses.replace("\\", "/"))
     if uses.startswith(SELF_PREFIX):
         return SelfAction(uses.removeprefix(SELF_PREFIX))
-    found = _REPOSITORY.fullmatch(uses)
-    if found is None:
+    match = _REPOSITORY.fullmatch(uses)
+    if match is None:
         return None
-    path = (found["path"] or "").replace("\\", "/").strip("/")
-    return RepositoryAction(found["owner"], found["name"], path, found["ref"])
+    path = (match["path"] or "").replace("\\", "/").strip("/")
+    return RepositoryAction(match["owner"], match["name"], path, match["ref"])
 
 
 def action_names(uses: str | None) -> Iterator[str]:
-    """The action or reusable workflow that `uses` names, spelt as in policies; none of the run's own repository."""
+    """Yield the action or reusable workflow that `uses` refers to, in the format that policies use.
+
+    Yield nothing for references into the run's own repository.
+    """
     match read_reference(uses or ""):
         case RepositoryAction() as action:
             yield f"{action.repository.lower()}@{action.ref}"

@@ -1,6 +1,6 @@
-"""Lists the contexts and functions that an expression may use, by its place in the file.
+"""The contexts and functions that are available to expressions at each location in a file.
 
-Source: docs.github.com, "Contexts reference", the table of context availability.
+Source: docs.github.com, "Contexts reference", the context availability table.
 """
 
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from coterie_protocols.workflow.expressions.parser import Arity
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ExpressionScope:
-    """A place for expressions; `contexts` and `functions` are in lower case."""
+    """The contexts and functions that are available at one location. Names are in lower case."""
 
     contexts: frozenset[str]
     functions: dict[str, Arity] = field(default_factory=dict[str, Arity])
@@ -37,17 +37,17 @@ _CELL: Final = _JOB | {"strategy", "matrix"}
 _RUNNING: Final = _CELL | {"job", "runner", "env", "steps"}
 
 NOWHERE: Final = ExpressionScope(frozenset())
-"""A place without expressions."""
+"""The scope of locations where expressions are not allowed."""
 RUN: Final = ExpressionScope(_RUN)
-"""run-name, concurrency and the defaults of inputs: what is known before a run."""
+"""The scope of `run-name`, `concurrency` and input defaults: the contexts that exist before a run starts."""
 CALL_OUTPUTS: Final = ExpressionScope(_RUN | {"jobs"})
 WORKFLOW_ENV: Final = ExpressionScope(_RUN | {"secrets"})
 JOB_IF: Final = ExpressionScope(_JOB, _STATUS_OF_JOBS)
 STRATEGY: Final = ExpressionScope(_JOB)
 CELL: Final = ExpressionScope(_CELL)
-"""name, runs-on, environment, concurrency, container, services, limits and inputs of a job."""
+"""The scope of a job's `name`, `runs-on`, `environment`, `concurrency`, `container`, `services`, limits and inputs."""
 CELL_SECRETS: Final = ExpressionScope(_CELL | {"secrets"})
-"""env of a job, and the secrets that it hands to a reusable workflow."""
+"""The scope of a job's `env` and of the secrets that it passes to a reusable workflow."""
 CREDENTIALS: Final = ExpressionScope(_CELL | {"secrets", "env"})
 JOB_DEFAULTS: Final = ExpressionScope(_CELL | {"env"})
 JOB_OUTPUTS: Final = ExpressionScope(_RUNNING | {"secrets"})
@@ -59,9 +59,9 @@ _ACTION: Final = frozenset({"github", "strategy", "matrix", "job", "runner"})
 _ACTION_STEP: Final = _ACTION | {"inputs", "steps", "env"}
 
 ACTION_DEFAULT: Final = ExpressionScope(_ACTION, _HASH_FILES)
-"""The default of an action's input."""
+"""The scope of the default value of an action input."""
 ACTION_INPUTS: Final = ExpressionScope(frozenset({"inputs"}))
-"""args and env of an action in a container."""
+"""The scope of `args` and `env` in a container action."""
 ACTION_OUTPUT: Final = ExpressionScope(_ACTION_STEP)
 ACTION_STEP: Final = ExpressionScope(_ACTION_STEP, _HASH_FILES)
 ACTION_STEP_IF: Final = ExpressionScope(_ACTION_STEP, {**_STATUS_OF_STEPS, **_HASH_FILES})

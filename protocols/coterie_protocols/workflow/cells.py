@@ -1,4 +1,4 @@
-"""Plans the tasks of one job, one for each cell of its matrix, with names, labels and limits."""
+"""Plan the tasks of one job, one per matrix combination, with their names, labels and limits."""
 
 import math
 from collections.abc import Mapping
@@ -24,7 +24,7 @@ NAME_CHARS_MAX: Final = 100
 ID_CHARS_MAX: Final = 200
 LABEL_CHARS_MAX: Final = 256
 DEFERRED: Final = "..."
-"""Stands in the id of a deferred job where those of its cells have their values."""
+"""The placeholder for the matrix values in the id of a deferred job."""
 
 _COMPUTED: Final = (
     *("strategy", "runs-on", "name", "timeout-minutes", "continue-on-error", "concurrency", "environment"),
@@ -35,7 +35,7 @@ _ONE_CELL: Final = (ExpandedCell({}, ()),)
 
 @dataclass(frozen=True, slots=True)
 class Dependencies:
-    """The needs of a job: the ids of the tasks that it waits for, the keys of their jobs, and its stage."""
+    """The dependencies of a job: the ids of the tasks that it waits for, the keys of their jobs, and its stage."""
 
     needs: tuple[str, ...] = ()
     needs_jobs: tuple[str, ...] = ()
@@ -45,27 +45,29 @@ class Dependencies:
 def plan_cells(
     diagnostics: Diagnostics, job: JobFile, dependencies: Dependencies, contexts: Mapping[str, Json]
 ) -> tuple[PlannedJob, ...]:
-    """The tasks of `job`; problems go to `diagnostics`, and a job that cannot be planned has no tasks.
+    """Return the tasks of `job` and report problems to `diagnostics`. A job that cannot be planned has no tasks.
 
-    `contexts` are those that are known: github, inputs, vars, and needs once the jobs before have ended. Before that a
-    job is a single deferred task where it depends on them, and where its expressions come to nothing that can run: its
-    `if` may yet skip it, and if not, that job fails and no other.
+    `contexts` contains github, inputs and vars, and also needs once the job's dependencies have finished. Until then,
+    the job is planned as a single deferred task in two cases: if it depends on `needs`, and if its expressions evaluate
+    to invalid values. In the second case, its `if` may still skip it; otherwise only this job fails.
     """
-    found = Diagnostics("")
-    cells = _Cells(found, job, dependencies, contexts)
+    job_diagnostics = Diagnostics("")
+    planner = _Cells(job_diagnostics, job, dependencies, contexts)
     try:
-        planned = cells.planned()
+        tasks = planner.planned()
     except NeedsUnknown:
-        planned = (cells.deferred(),)
+        tasks = (planner.deferred(),)
     except NotStatic:
         if "needs" not in contexts and any(has_expression(job.nodes[key]) for key in _COMPUTED if key in job.nodes):
-            for problem in (one for one in found.problems if one.severity == "error"):
-                diagnostics.warning(problem.position, f"Job '{job.key}' fails unless it is skipped: {problem.message}")
-            return (cells.deferred(),)
-        planned = ()
-    for problem in found.problems:
+            for problem in (reported for reported in job_diagnostics.problems if reported.severity == "error"):
+                diagnostics.warning(
+                    problem.position, f"job '{job.key}' will fail unless it is skipped: {problem.message}"
+                )
+            return (planner.deferred(),)
+        tasks = ()
+    for problem in job_diagnostics.problems:
         diagnostics.add(problem)
-    return planned
+    return tasks
 
 
 class _Cells:
@@ -89,10 +91,10 @@ class _Cells:
         )
 
     def planned(self) -> tuple[PlannedJob, ...]:
-        strategy, cells = self._strategy()
+        strategy, combinations = self._strategy()
         return tuple(
-            self._cell(cell, replace(strategy, job_index=index) if index else strategy)
-            for index, cell in enumerate(cells)
+            self._cell(combination, replace(strategy, job_index=index) if index else strategy)
+            for index, combination in enumerate(combinations)
         )
 
     def _strategy(self) -> tuple[Strategy, tuple[ExpandedCell, ...]]:
@@ -107,43 +109,48 @@ class _Cells:
             raise self._wrong("strategy", misfit(fail_fast))
         if not isinstance(parallel, int | float) or isinstance(parallel, bool) or not 0 <= parallel < math.inf:
             raise self._wrong("strategy", misfit(parallel))
-        cells = self._expanded(node, value["matrix"]) if "matrix" in value else _ONE_CELL
-        return Strategy(fail_fast, 0, len(cells), int(parallel)), cells
+        combinations = self._expanded(node, value["matrix"]) if "matrix" in value else _ONE_CELL
+        return Strategy(fail_fast, 0, len(combinations), int(parallel)), combinations
 
     def _expanded(self, node: Node, matrix: Json) -> tuple[ExpandedCell, ...]:
         try:
-            cells = expand_matrix(matrix)
+            combinations = expand_matrix(matrix)
         except MatrixProblem as problem:
             self._diagnostics.error(descend(node, ("matrix", *problem.path)), str(problem))
             raise NotStatic from None
-        if not cells:
+        if not combinations:
             self._diagnostics.warning(
-                descend(node, ("matrix",)), "The matrix excludes all: the job runs once, without it"
+                descend(node, ("matrix",)),
+                "the matrix excludes all combinations, so the job runs once without a matrix",
             )
-        return cells or _ONE_CELL
+        return combinations or _ONE_CELL
 
-    def _cell(self, cell: ExpandedCell, strategy: Strategy) -> PlannedJob:
-        known = {**self._contexts, "matrix": dict(cell.values) or None, "strategy": strategy_context(strategy)}
-        static = StaticValues(self._diagnostics, availability.CELL, known)
+    def _cell(self, combination: ExpandedCell, strategy: Strategy) -> PlannedJob:
+        contexts = {
+            **self._contexts,
+            "matrix": dict(combination.values) or None,
+            "strategy": strategy_context(strategy),
+        }
+        static = StaticValues(self._diagnostics, availability.CELL, contexts)
         job = self._job
         labels = self._labels(static, job.nodes.get("runs-on"))
         if self._wants_containers(static):
             labels = self._checked(tuple(dict.fromkeys((*labels, CONTAINERS_LABEL))))
-        made = self._made(cell, strategy, self._name(static, cell), labels)
+        planned_job = self._made(combination, strategy, self._name(static, combination), labels)
         if job.timeout_minutes is None and job.continue_on_error is False and not _LATE.intersection(job.nodes):
-            return made
+            return planned_job
         return replace(
-            made,
+            planned_job,
             timeout_minutes=self._timeout(static),
             continue_on_error=self._continue_on_error(static),
             concurrency=self._concurrency(static),
             environment=self._text(static, "environment", job.environment),
         )
 
-    def _made(self, cell: ExpandedCell, strategy: Strategy, name: str, labels: tuple[str, ...]) -> PlannedJob:
+    def _made(self, combination: ExpandedCell, strategy: Strategy, name: str, labels: tuple[str, ...]) -> PlannedJob:
         job, dependencies = self._job, self._dependencies
         return PlannedJob(
-            id=self._unique(_titled(job.key, cell.segments, ID_CHARS_MAX)),
+            id=self._unique(_titled(job.key, combination.segments, ID_CHARS_MAX)),
             job=job.key,
             name=name,
             position=job.position,
@@ -156,7 +163,7 @@ class _Cells:
             env=job.env,
             defaults=job.defaults,
             outputs=job.outputs,
-            matrix=cell.values,
+            matrix=combination.values,
             strategy=strategy,
             call=job.call,
             container=job.container,
@@ -171,46 +178,48 @@ class _Cells:
         self._ids.add(candidate)
         return candidate
 
-    def _name(self, static: StaticValues, cell: ExpandedCell) -> str:
-        """The display name: evaluated where it is a template, else followed by the cell's values."""
+    def _name(self, static: StaticValues, combination: ExpandedCell) -> str:
+        """Return the display name. A template is evaluated; a plain name is followed by the matrix values."""
         name = self._job.name
         if name and OPEN in name:
             evaluated = self._text(static, "name", name)
             if evaluated:
                 return evaluated
             name = None
-        return _titled(name or self._job.key, cell.segments, NAME_CHARS_MAX)
+        return _titled(name or self._job.key, combination.segments, NAME_CHARS_MAX)
 
     def _labels(self, static: StaticValues, node: Node | None) -> tuple[str, ...]:
-        """The labels, in lower case as they are compared without regard to case; a reusable workflow has none."""
+        """Return the labels in lower case, since they are case-insensitive. A reusable workflow call has none."""
         if node is None:
             return ()
         value = static.value(node)
         if isinstance(value, dict):
             if "group" in value:
-                self._diagnostics.warning(node, "There are no runner groups here: only 'labels' choose a machine")
+                self._diagnostics.warning(node, "runner groups are not supported; only 'labels' selects a machine")
             value = value.get("labels", [])
         elif value == []:
             value = ""
         items = value if isinstance(value, list) else [value]
         labels = [to_text(item).strip().lower() for item in items if not isinstance(item, list | dict)]
         if len(labels) != len(items) or not all(labels):
-            raise self._wrong("runs-on", "'runs-on' must name a label or a list of labels")
+            raise self._wrong("runs-on", "'runs-on' must be a label or a list of labels")
         return self._checked(labels_without_route(dict.fromkeys(labels)))
 
     def _checked(self, labels: tuple[str, ...]) -> tuple[str, ...]:
         if len(labels) > LABELS_MAX or any(len(label) > LABEL_CHARS_MAX for label in labels):
-            message = f"A job can ask for {LABELS_MAX} labels of {LABEL_CHARS_MAX} characters each"
+            message = f"a job can require at most {LABELS_MAX} labels of up to {LABEL_CHARS_MAX} characters each"
             raise self._wrong("runs-on", message)
         return labels
 
     def _wants_containers(self, static: StaticValues) -> bool:
-        """Does the job need a container engine? An image that evaluates to the empty text does not count."""
+        """Return whether the job needs a container engine. Images that evaluate to an empty string are ignored."""
         job = self._job
         if any(step.uses and step.uses.lower().startswith(IMAGE_PREFIX) for step in job.steps):
             return True
-        images = [("container", job.container), *(("services", service) for service in job.services.values())]
-        return any(one is not None and self._has_image(static, key, one.image) for key, one in images)
+        containers = [("container", job.container), *(("services", service) for service in job.services.values())]
+        return any(
+            container is not None and self._has_image(static, key, container.image) for key, container in containers
+        )
 
     def _has_image(self, static: StaticValues, key: str, image: str) -> bool:
         try:
@@ -254,16 +263,19 @@ class _Cells:
 
 
 def known_concurrency(static: StaticValues, node: Node) -> Concurrency | None:
-    """The group that `concurrency` names; None if the name is empty. Raises NotStatic, NeedsUnknown."""
+    """Evaluate `concurrency`. Return None if the group name is empty.
+
+    Raise EvaluationFailed if it is invalid, and NeedsUnavailable if it depends on unfinished jobs.
+    """
     value = static.value(node)
-    said = value if isinstance(value, dict) else {"group": value}
-    group = to_text(said.get("group"))
+    settings = value if isinstance(value, dict) else {"group": value}
+    group = to_text(settings.get("group"))
     if not group:
-        static.warn(node, "Concurrency group name cannot be empty: GitHub runs this only where it has one")
+        static.warn(node, "Concurrency group name cannot be empty: GitHub does not run this without a group name")
     if len(group) > GROUP_CHARS_MAX:
         raise static.refused(node, f"Concurrency group name must be less than {GROUP_CHARS_MAX} characters")
-    pending = PENDING_MAX if said.get("queue") == "max" else 1
-    return Concurrency(group, to_boolean(said.get("cancel-in-progress")), pending) if group else None
+    pending = PENDING_MAX if settings.get("queue") == "max" else 1
+    return Concurrency(group, to_boolean(settings.get("cancel-in-progress")), pending) if group else None
 
 
 def _titled(name: str, segments: tuple[str, ...], chars_max: int) -> str:

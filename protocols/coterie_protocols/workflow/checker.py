@@ -1,4 +1,4 @@
-"""Checks the nodes of a file against their shapes, and reports problems in GitHub's words."""
+"""Validate the nodes of a file against their shapes, and report problems with GitHub's messages."""
 
 from collections.abc import Iterable
 from functools import lru_cache
@@ -20,13 +20,13 @@ _EMBEDDED: Final = (
     "embedded within a string. Directives are only supported when the entire value is an expression."
 )
 _NOT_ALLOWED: Final = "A template expression is not allowed in this context"
-_ALWAYS_TRUE: Final = "Text around ${{ }} makes this condition a string, which is always true"
+_ALWAYS_TRUE: Final = "text around ${{ }} turns this condition into a string, which is always true"
 
 _KINDS: Final = {NUMBER.scalars: "a number", BOOLEAN.scalars: "true or false"}
 
 
 def check(diagnostics: Diagnostics, node: Node, shape: Shape, scope: ExpressionScope = NOWHERE) -> None:
-    """Notes everything below `node` that does not fit `shape`; `scope` is what expressions may use around it."""
+    """Report everything in `node` that does not match `shape`. `scope` is the enclosing expression scope."""
     scope = shape.scope or scope
     if isinstance(node, Scalar):
         kind = type(node.value)
@@ -62,18 +62,22 @@ def _check_scalar(diagnostics: Diagnostics, node: Scalar, shape: Shape, scope: E
         return
     text = to_text(value)
     if shape.text and type(value) is float and node.text.endswith("0") and "." in node.text:
-        diagnostics.warning(node, f"{node.text} is a number here, and becomes {text}: put it in quotes")
+        diagnostics.warning(node, f"{node.text} is parsed as a number and becomes {text}; put it in quotes")
     if shape.text and (text in shape.words if shape.words is not None else text or not shape.filled):
         return
-    if not shape.text and (what := _KINDS.get(shape.scalars)):
-        quoted = ", without quotes" if type(resolve_plain(text)) in shape.scalars else ""
-        diagnostics.error(node, f"Unexpected value '{text}': it must be {what}{quoted}")
+    if not shape.text and (expected_type := _KINDS.get(shape.scalars)):
+        quote_hint = ", without quotes" if type(resolve_plain(text)) in shape.scalars else ""
+        diagnostics.error(node, f"Unexpected value '{text}': it must be {expected_type}{quote_hint}")
     else:
         _unexpected(diagnostics, node, text, shape.words or (), shape)
 
 
 def _check_template(diagnostics: Diagnostics, node: Scalar, text: str, scope: ExpressionScope) -> str | None:
-    """Checks the expressions in a text; answers the text that it is where it has none after all, or broken ones."""
+    """Validate the expressions in a string.
+
+    Return the literal value if the string is a single string constant, `text` itself if an expression is invalid, and
+    None otherwise.
+    """
     try:
         parts = parts_of(text)
     except ExpressionError as error:
@@ -107,7 +111,7 @@ def _expression(
 
 @lru_cache(maxsize=PARSED_MAX)
 def expression_in(source: str, scope: ExpressionScope) -> Expression:
-    """The expression, if it may stand there. Raises ExpressionError."""
+    """Parse an expression. Raise ExpressionError if it is invalid in `scope`."""
     return parse_expression(source, scope.contexts, scope.functions)
 
 
@@ -121,7 +125,7 @@ def _check_condition(diagnostics: Diagnostics, node: Scalar, scope: ExpressionSc
 
 
 def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope: ExpressionScope) -> None:
-    kinds = (1 << len(shape.kinds)) - 1
+    variants = (1 << len(shape.kinds)) - 1
     seen: set[str] = set()
     computed = False
     for entry in node.entries:
@@ -143,25 +147,25 @@ def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope:
         if shape is not ANYTHING and is_merge(entry):
             diagnostics.error(entry.key, NO_MERGE)
             continue
-        bits, below = shape.fields.get(name, (0, None))
-        if below is not None and bits & kinds:
-            kinds &= bits
-            check(diagnostics, entry.value, below, scope)
+        bits, value_shape = shape.fields.get(name, (0, None))
+        if value_shape is not None and bits & variants:
+            variants &= bits
+            check(diagnostics, entry.value, value_shape, scope)
         elif name in shape.foreign:
             diagnostics.warning(entry.key, shape.foreign[name])
         elif shape.others is not None and name:
             check(diagnostics, entry.value, shape.others, scope)
         else:
             _unexpected(diagnostics, entry.key, name, shape.fields, shape)
-    if kinds & (kinds - 1):
-        _undecided(diagnostics, node, shape, kinds)
+    if variants & (variants - 1):
+        _undecided(diagnostics, node, shape, variants)
     elif not computed:
-        for missing in sorted(shape.kinds[kinds.bit_length() - 1].difference(seen)):
+        for missing in sorted(shape.kinds[variants.bit_length() - 1].difference(seen)):
             diagnostics.error(node, f"Required property is missing: {missing}")
 
 
 def _name(diagnostics: Diagnostics, entry: MappingEntry, scope: ExpressionScope) -> str | None:
-    """The key, None where it is an expression."""
+    """Validate a mapping key and return it, or None if it is an expression."""
     name = to_text(entry.key.value)
     if OPEN not in name:
         return name
@@ -173,28 +177,28 @@ def _name(diagnostics: Diagnostics, entry: MappingEntry, scope: ExpressionScope)
 
 
 def is_insert(key: str) -> bool:
-    """Tells whether a key is `${{ insert }}`: the map under it takes its place among the entries."""
+    """Return whether a key is `${{ insert }}`, which merges its value into the enclosing mapping."""
     return key.startswith(OPEN) and key.endswith("}}") and key[3:-2].strip() == INSERT
 
 
-def _unexpected(diagnostics: Diagnostics, at: Node, name: str, known: Iterable[str], shape: Shape) -> None:
-    """Complains of a word, naming the known one that is most like it."""
-    from difflib import get_close_matches  # only on this path: most files have no such word
+def _unexpected(diagnostics: Diagnostics, node: Node, name: str, candidates: Iterable[str], shape: Shape) -> None:
+    """Report an unknown key or value, and suggest the closest valid one."""
+    from difflib import get_close_matches  # imported lazily, since most files never need it
 
-    near = get_close_matches(name.lower(), list(known), n=1, cutoff=0.6)
-    if blank := foreign_blank_in(name):
-        diagnostics.error(at, f"Unexpected value '{name}': {blank} is no blank")
-    elif near and near[0] != name:
-        diagnostics.error(at, f"Unexpected value '{name}'; did you mean '{near[0]}'?")
-    elif shape.lenient and name and not near:
-        diagnostics.warning(at, f"Unexpected value '{name}': it is not known here and changes nothing")
+    suggestions = get_close_matches(name.lower(), list(candidates), n=1, cutoff=0.6)
+    if whitespace := foreign_blank_in(name):
+        diagnostics.error(node, f"Unexpected value '{name}': {whitespace} is not a regular space")
+    elif suggestions and suggestions[0] != name:
+        diagnostics.error(node, f"Unexpected value '{name}'; did you mean '{suggestions[0]}'?")
+    elif shape.lenient and name and not suggestions:
+        diagnostics.warning(node, f"Unexpected value '{name}': it is not recognized and has no effect")
     else:
-        diagnostics.error(at, f"Unexpected value '{name}'")
+        diagnostics.error(node, f"Unexpected value '{name}'")
 
 
-def _undecided(diagnostics: Diagnostics, node: Node, shape: Shape, kinds: int) -> None:
-    """Complains of a map that could be of several kinds, with the keys that would tell them apart."""
-    telling = [key for key, (bits, _) in shape.fields.items() if (bits & kinds).bit_count() == 1]
-    named = ", ".join(sorted(set(telling) - shape.hidden))
-    message = f"There's not enough info to determine what you meant. Add one of these properties: {named}"
+def _undecided(diagnostics: Diagnostics, node: Node, shape: Shape, variants: int) -> None:
+    """Report a mapping that matches several alternatives, and list the keys that distinguish them."""
+    distinguishing_keys = [key for key, (bits, _) in shape.fields.items() if (bits & variants).bit_count() == 1]
+    key_list = ", ".join(sorted(set(distinguishing_keys) - shape.hidden))
+    message = f"There's not enough info to determine what you meant. Add one of these properties: {key_list}"
     diagnostics.error(node, message)

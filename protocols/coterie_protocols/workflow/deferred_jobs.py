@@ -1,4 +1,4 @@
-"""Plans deferred jobs while their run goes on: the cells of their matrix, and the workflows that they call."""
+"""Plan deferred jobs during a run: expand their matrices and plan the workflows that they call."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,23 +17,26 @@ from coterie_protocols.workflow.plan import plan_jobs, read_workflow
 
 
 def expand_job(submission: Submission, job_key: str, needs: Mapping[str, Json]) -> tuple[PlannedJob, ...]:
-    """The cells of a deferred job, given the `needs` context that it is to see: the same on every peer.
+    """Expand a deferred job into its matrix jobs, given its `needs` context. Every peer gets the same result.
 
-    Raises UnplannableWorkflow where the needs bring no matrix, labels or names that can be used.
+    Raise UnplannableWorkflow if `needs` leads to an invalid matrix, label or name.
     """
     plan = submission.plan
-    waiting = next(job for job in plan.jobs if job.job == job_key)
+    deferred_job = next(job for job in plan.jobs if job.job == job_key)
     workflow, diagnostics, _ = read_workflow(plan.file, submission.files[plan.file])
     job = next(job for job in workflow.jobs if job.key == job_key)
-    dependencies = Dependencies(waiting.needs, waiting.needs_jobs, waiting.stage)
-    cells = plan_cells(diagnostics, job, dependencies, {**known_contexts(submission), "needs": dict(needs)})
+    dependencies = Dependencies(deferred_job.needs, deferred_job.needs_jobs, deferred_job.stage)
+    matrix_jobs = plan_cells(diagnostics, job, dependencies, {**known_contexts(submission), "needs": dict(needs)})
     if diagnostics.failed:
         raise UnplannableWorkflow(plan.file, diagnostics.problems)
-    return tuple(with_called_labels(submission, cell) for cell in cells)
+    return tuple(with_called_labels(submission, matrix_job) for matrix_job in matrix_jobs)
 
 
 def call_arguments(call: Call, contexts: Mapping[str, Json]) -> dict[str, Json]:
-    """The inputs that a job gives to the workflow that it calls; `contexts` are the job's. Raises ExpressionError."""
+    """Evaluate the inputs that a job passes to a called workflow, in the job's `contexts`.
+
+    Raise ExpressionError if an input cannot be evaluated.
+    """
     return {
         name: evaluate_template(value, contexts) if isinstance(value, str) else value
         for name, value in call.with_.items()
@@ -41,38 +44,40 @@ def call_arguments(call: Call, contexts: Mapping[str, Json]) -> dict[str, Json]:
 
 
 def plan_call(submission: Submission, job: PlannedJob, arguments: Mapping[str, Json]) -> Submission:
-    """Plans a job that calls a reusable workflow: the same submission with that workflow's plan and inputs.
+    """Plan a reusable workflow call. Return a copy of the submission with the called workflow's plan and inputs.
 
-    Event, payload, variables, files and what `github` tells of the workflow stay the caller's. Raises
-    UnplannableWorkflow, and InvalidWorkflow where the arguments do not fit what the workflow declares.
+    The event, payload, variables, files and the workflow fields of the `github` context remain those of the caller.
+    Raise UnplannableWorkflow if the called workflow has errors, and InvalidWorkflow if the arguments do not match its
+    declared inputs.
     """
     assert job.call is not None
     name = resolved(job.call.uses, submission.plan.file)
     if name not in submission.files:
-        raise InvalidWorkflow(f"The reusable workflow {name} was not submitted with the run")
+        raise InvalidWorkflow(f"the reusable workflow {name} was not submitted with the run")
     workflow, diagnostics, needs = read_workflow(name, submission.files[name], submission.files)
-    known = known_contexts(submission)
-    inputs = called_inputs(workflow.interface.inputs, arguments, known)
-    plan = plan_jobs(name, workflow, diagnostics, needs, {**known, "inputs": cast(Json, inputs)})
-    first = {"workflow": submission.plan.name, "workflow_ref": workflow_ref(submission)}
-    return replace(submission, plan=plan, inputs=inputs, git={**first, **submission.git})
+    contexts = known_contexts(submission)
+    inputs = called_inputs(workflow.interface.inputs, arguments, contexts)
+    plan = plan_jobs(name, workflow, diagnostics, needs, {**contexts, "inputs": cast(Json, inputs)})
+    caller_metadata = {"workflow": submission.plan.name, "workflow_ref": workflow_ref(submission)}
+    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git})
 
 
 def with_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
-    """Adds to a job that calls a workflow the labels of all jobs there, since one peer runs them all.
+    """Give a calling job the labels of all jobs in the called workflow, since a single peer runs all of them.
 
-    What depends on results that are not there yet is left out. Raises InvalidWorkflow where these are too many.
+    Labels that depend on results that are not available yet are omitted. Raise InvalidWorkflow if there are too many
+    labels.
     """
     if job.call is None or job.deferred:
         return job
-    known = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
+    contexts = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
     try:
-        called = plan_call(submission, job, call_arguments(job.call, known))
-    except UserError:  # the job will say so itself when its turn has come
+        called = plan_call(submission, job, call_arguments(job.call, contexts))
+    except UserError:  # the error is reported when the job runs
         return job
-    inner = (with_called_labels(called, one) for one in called.plan.jobs)
-    labels = tuple(dict.fromkeys(label for one in inner for label in one.labels))
+    called_jobs = (with_called_labels(called, called_job) for called_job in called.plan.jobs)
+    labels = tuple(dict.fromkeys(label for called_job in called_jobs for label in called_job.labels))
     if len(labels) > LABELS_MAX:
-        message = f"{called.plan.file}: its jobs ask for {len(labels)} labels together; one peer can be asked for"
-        raise InvalidWorkflow(f"{message} {LABELS_MAX}", "Call a workflow that needs fewer kinds of machines")
+        message = f"{called.plan.file}: its jobs require {len(labels)} labels in total; the limit for one peer is"
+        raise InvalidWorkflow(f"{message} {LABELS_MAX}", "call a workflow whose jobs require fewer distinct labels")
     return replace(job, labels=labels)

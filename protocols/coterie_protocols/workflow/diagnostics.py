@@ -1,4 +1,4 @@
-"""Collects the problems of a workflow file, each with its position, and explains why the file cannot be planned."""
+"""Collect and format the errors and warnings of a workflow file, each with its position."""
 
 from typing import Final
 
@@ -8,11 +8,11 @@ from coterie_protocols.workflow.model import Position, Problem, Severity
 from coterie_protocols.workflow.yaml_nodes import Node, Scalar
 
 PROBLEMS_MAX: Final = 100
-"""The number of errors, and of warnings, that are kept of one file; more are only counted."""
+"""The maximum number of errors, and separately of warnings, stored per file. Further problems are only counted."""
 
 
 class Diagnostics:
-    """The errors and warnings of one file, whose text is `text`."""
+    """The errors and warnings of the file whose source is `text`."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -24,9 +24,9 @@ class Diagnostics:
 
     @property
     def problems(self) -> tuple[Problem, ...]:
-        """The problems so far, in the order of the file."""
-        found = self._errors + self._warnings
-        ordered = sorted(found, key=lambda one: (one.position.line, one.position.column))
+        """The problems reported so far, in file order."""
+        unordered = self._errors + self._warnings
+        ordered = sorted(unordered, key=lambda problem: (problem.position.line, problem.position.column))
         if self._left_out:
             severity: Severity = "error" if self.failed else "warning"
             ordered.append(Problem(f"… and {self._left_out} more problems", ordered[-1].position, severity))
@@ -34,67 +34,67 @@ class Diagnostics:
 
     @property
     def failed(self) -> bool:
-        """Is there an error?"""
+        """Whether any error has been reported."""
         return bool(self._errors)
 
     def add(self, problem: Problem) -> None:
-        """Notes a problem, or counts it when there are too many."""
-        alike = self._errors if problem.severity == "error" else self._warnings
-        if len(alike) < PROBLEMS_MAX:
-            alike.append(problem)
+        """Record a problem, or only count it if the limit has been reached."""
+        same_severity = self._errors if problem.severity == "error" else self._warnings
+        if len(same_severity) < PROBLEMS_MAX:
+            same_severity.append(problem)
         else:
             self._left_out += 1
 
-    def error(self, at: Node | Position, message: str) -> None:
-        """Notes an error."""
-        self.add(Problem(message, at if isinstance(at, Position) else at.position))
+    def error(self, location: Node | Position, message: str) -> None:
+        """Record an error."""
+        self.add(Problem(message, location if isinstance(location, Position) else location.position))
 
-    def warning(self, at: Node | Position, message: str) -> None:
-        """Notes a warning, each text once."""
+    def warning(self, location: Node | Position, message: str) -> None:
+        """Record a warning, unless the same message has already been recorded."""
         if message not in self._warned:
             self._warned.add(message)
-            self.add(Problem(message, at if isinstance(at, Position) else at.position, "warning"))
+            self.add(Problem(message, location if isinstance(location, Position) else location.position, "warning"))
 
     def fault(self, node: Scalar, text: str, start: int, error: ExpressionError) -> None:
-        """Notes an error in the expression that begins at `start` of the node's text, at its exact position."""
+        """Record an expression error at its exact position. The expression begins at offset `start` in `text`."""
         position = node.position
         if text == node.text:
             position = self._locate(node, start + (error.offset or 0))
         self.add(Problem(error.message, position, holder=None if position == node.position else node.position))
 
     def _locate(self, node: Scalar, offset: int) -> Position:
-        """Finds the character at `offset` of a scalar in the file, as far as the scalar's style allows."""
+        """Return the file position of the character at `offset` in a scalar, as precisely as its style allows."""
         if self._lines is None:
             self._lines = self._text.splitlines()
-        before = node.text[:offset]
+        prefix = node.text[:offset]
         if node.style == "|":
-            line = node.line + 1 + before.count("\n")
-            start = before.rfind("\n") + 1
+            line = node.line + 1 + prefix.count("\n")
+            start = prefix.rfind("\n") + 1
             content = node.text[start:].split("\n", 1)[0]
             if line <= len(self._lines) and self._lines[line - 1].endswith(content):
                 indent = len(self._lines[line - 1]) - len(content)
                 return Position(line, indent + offset - start + 1)
         elif node.style != ">" and node.line <= len(self._lines):
-            found = self._lines[node.line - 1].find(node.text, node.column - 1)
-            if found >= 0:
-                return Position(node.line, found + offset + 1)
+            text_start = self._lines[node.line - 1].find(node.text, node.column - 1)
+            if text_start >= 0:
+                return Position(node.line, text_start + offset + 1)
         return node.position
 
 
 def problem_line(file: str, problem: Problem) -> str:
-    """`file:line:column: message`, with `warning:` before the message of a warning."""
-    at = f"{file}:{problem.position.line}:{problem.position.column}"
+    """Format a problem as `file:line:column: message`. The message of a warning is prefixed with `warning:`."""
+    location = f"{file}:{problem.position.line}:{problem.position.column}"
     message = "".join(_shown(character) for character in problem.message)
-    return f"{at}: {'warning: ' if problem.severity == 'warning' else ''}{message}"
+    return f"{location}: {'warning: ' if problem.severity == 'warning' else ''}{message}"
 
 
 def _shown(character: str) -> str:
-    """The character, escaped where it would break the line or command the terminal."""
+    """Escape a character that would break the line or control the terminal."""
     return character if character.isprintable() else repr(character)[1:-1]
 
 
 class UnplannableWorkflow(InvalidWorkflow):
-    """A file with errors. The message holds one line for each, `problems` the errors themselves."""
+    """An error for an invalid workflow file. The message has one line per error, and `problems` holds the errors."""
 
     def __init__(self, file: str, problems: tuple[Problem, ...]) -> None:
         self.problems = tuple(problem for problem in problems if problem.severity == "error")

@@ -1,4 +1,4 @@
-"""Reads the small values of a submission out of decoded JSON. Each raises BadMessage for what it does not take."""
+"""Parse the basic values of a submission from decoded JSON. Every function raises BadMessage for invalid input."""
 
 from collections.abc import Callable
 from typing import Final, TypeVar, cast
@@ -15,68 +15,63 @@ MINUTES_MAX: Final = 1e9
 T = TypeVar("T")
 
 
-def optional_texts(f: Fields, name: str) -> tuple[str, ...] | None:
-    """The texts under the key `name`; None for null."""
-    return None if f.raw(name) is None else f.texts(name, ENTRIES_MAX, TEXT_CHARS_MAX)
+def optional_texts(fields: Fields, name: str) -> tuple[str, ...] | None:
+    """Return the list of strings in the field `name`, or None if it is null."""
+    return None if fields.raw(name) is None else fields.texts(name, ENTRIES_MAX, TEXT_CHARS_MAX)
 
 
 def truth(value: object) -> bool:
-    """True or false."""
     if type(value) is not bool:
-        raise BadMessage("not true or false")
+        raise BadMessage("expected true or false")
     return value
 
 
-def list_of(value: object, length: int, what: str) -> list[object]:
-    """A list of `length` values; `what` names it for people."""
+def list_of(value: object, length: int, label: str) -> list[object]:
+    """Return a list of exactly `length` items. `label` identifies it in the error message."""
     if not isinstance(value, list) or len(cast(list[object], value)) != length:
-        raise BadMessage(f"{what}: not a list of {length}")
+        raise BadMessage(f"{label}: expected a list of {length} items")
     return cast(list[object], value)
 
 
-def pair(value: object, read: Callable[[object], T]) -> tuple[str, T]:
-    """A text and a value that `read` takes, from a list of two."""
+def pair(value: object, parse_value: Callable[[object], T]) -> tuple[str, T]:
+    """Parse a `[key, value]` list, using `parse_value` for the value."""
     key, item = list_of(value, 2, "pair")
-    return text(key), read(item)
+    return text(key), parse_value(item)
 
 
 def text(value: object) -> str:
-    """A text that is not too long."""
     if not isinstance(value, str) or len(value) > TEXT_CHARS_MAX:
-        raise BadMessage(f"not a text of at most {TEXT_CHARS_MAX} characters")
+        raise BadMessage(f"expected a string of at most {TEXT_CHARS_MAX} characters")
     return value
 
 
-def texts(f: Fields, name: str) -> dict[str, str]:
-    """The texts by name under the key `name`, which are written as pairs to keep their order."""
-    return dict(f.items(name, ENTRIES_MAX, lambda item: pair(item, text)))
+def texts(fields: Fields, name: str) -> dict[str, str]:
+    """Return the string mapping in the field `name`, which is encoded as a list of pairs to preserve its order."""
+    return dict(fields.items(name, ENTRIES_MAX, lambda item: pair(item, text)))
 
 
 def json_value(value: object) -> Json:
-    """Any value."""
-    return cast(Json, value)  # it came out of the JSON decoder
+    return cast(Json, value)  # produced by the JSON decoder
 
 
-def json_object(f: Fields, name: str) -> dict[str, Json]:
-    """The object under the key `name`."""
-    return f.mapping(name, ENTRIES_MAX, json_value)
+def json_object(fields: Fields, name: str) -> dict[str, Json]:
+    return fields.mapping(name, ENTRIES_MAX, json_value)
 
 
-def number(f: Fields, name: str) -> float | Expr | None:
-    """A number, or the expression that gives it; None for null."""
-    value = f.raw(name)
+def number(fields: Fields, name: str) -> float | Expr | None:
+    """Return the number or expression in the field `name`, or None if it is null."""
+    value = fields.raw(name)
     if value is None:
         return None
     if isinstance(value, dict):
         return _expr(cast(object, value))
-    f.number(name, -MINUTES_MAX, MINUTES_MAX)
-    return cast(float, value)  # and not the float of it, as 5 is to stay 5
+    fields.number(name, -MINUTES_MAX, MINUTES_MAX)
+    return cast(float, value)  # not converted to float, so that 5 stays 5
 
 
-def flag(f: Fields, name: str) -> bool | Expr:
-    """True or false, or the expression that gives it."""
-    value = f.raw(name)
-    return _expr(cast(object, value)) if isinstance(value, dict) else f.flag(name)
+def flag(fields: Fields, name: str) -> bool | Expr:
+    value = fields.raw(name)
+    return _expr(cast(object, value)) if isinstance(value, dict) else fields.flag(name)
 
 
 def _expr(value: object) -> Expr:
@@ -84,18 +79,16 @@ def _expr(value: object) -> Expr:
 
 
 def optional_text(value: object) -> str | None:
-    """A text; None for null."""
     return None if value is None else text(value)
 
 
 def count(value: object) -> int:
-    """An integer that counts something."""
     if type(value) is not int or not 0 <= value <= COUNT_MAX:
-        raise BadMessage("not a count")
+        raise BadMessage("expected a non-negative integer within the limit")
     return value
 
 
 def position(value: object) -> Position:
-    """A line and a column."""
+    """Parse a `[line, column]` list."""
     line, column = list_of(value, 2, "position")
     return Position(count(line), count(column))

@@ -1,4 +1,4 @@
-"""Writes a submission as JSON values. What the cells of one matrix share is written once."""
+"""Convert a submission to JSON values. The fields that all jobs of a matrix share are written only once."""
 
 import json
 from collections.abc import Mapping
@@ -31,7 +31,6 @@ TRIGGER_FILTERS: Final = (
 
 
 def submission_to_value(submission: Submission) -> Object:
-    """The submission as a JSON object."""
     return {
         "plan": _plan(submission.plan),
         "event": submission.event,
@@ -39,7 +38,7 @@ def submission_to_value(submission: Submission) -> Object:
         "inputs": dict(submission.inputs),
         "git": _texts(submission.git),
         "files": dict(submission.files),
-        "variables": {environment: dict(texts) for environment, texts in submission.variables.items()},
+        "variables": {environment: dict(variables) for environment, variables in submission.variables.items()},
         "secrets": submission.secrets,
         **({"environments": dict(submission.environments)} if submission.environments else {}),
     }
@@ -66,7 +65,7 @@ def _plan(plan: Plan) -> Object:
 
 
 class _Bodies:
-    """The distinct bodies of jobs, in order of first use."""
+    """The distinct job bodies, in order of first use."""
 
     def __init__(self) -> None:
         self.values: list[Json] = []
@@ -74,9 +73,18 @@ class _Bodies:
         self._by_identity: dict[tuple[int, ...], int] = {}
 
     def index(self, job: PlannedJob) -> int:
-        parts = (job.position, job.needs, job.needs_jobs, job.steps, job.env, job.defaults, job.outputs, job.if_)
-        more = (job.call, job.container, job.services)
-        identity = (job.stage, hash(job.job), *map(id, parts), *map(id, more))
+        shared_fields = (
+            job.position,
+            job.needs,
+            job.needs_jobs,
+            job.steps,
+            job.env,
+            job.defaults,
+            job.outputs,
+            job.if_,
+        )
+        optional_fields = (job.call, job.container, job.services)
+        identity = (job.stage, hash(job.job), *map(id, shared_fields), *map(id, optional_fields))
         if identity not in self._by_identity:
             body = _body(job)
             text = json.dumps(body)
@@ -200,9 +208,9 @@ def _container(container: Container | None) -> Json:
     }
 
 
-def _texts(texts: Mapping[str, str]) -> Json:
-    """A map of texts as pairs: their order matters."""
-    return [[key, value] for key, value in texts.items()]
+def _texts(mapping: Mapping[str, str]) -> Json:
+    """Serialize a mapping as a list of pairs to preserve its order."""
+    return [[key, value] for key, value in mapping.items()]
 
 
 def _scalar(value: bool | float | Expr | None) -> Json:
@@ -218,5 +226,5 @@ def _position(position: Position) -> Json:
 
 
 def _problem(problem: Problem) -> Json:
-    holder = None if problem.holder is None else _position(problem.holder)
-    return [problem.message, _position(problem.position), problem.severity, holder]
+    value_position = None if problem.holder is None else _position(problem.holder)
+    return [problem.message, _position(problem.position), problem.severity, value_position]

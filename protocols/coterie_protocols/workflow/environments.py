@@ -1,4 +1,4 @@
-"""Applies the rules of deployment environments: which branches and tags may use them, and who approves which jobs.
+"""Enforce the protection rules of deployment environments: allowed branches and tags, and required approvals.
 
 Source: docs.github.com, "Deployments and environments".
 """
@@ -25,14 +25,14 @@ PATTERNS_MAX: Final = 64
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
 OF_FORKS: Final = frozenset({"pull_request", "pull_request_review", "pull_request_review_comment"})
-"""The events by which code of a fork runs; `pull_request_target` and `workflow_run` run that of the repository."""
+"""The events that can run code from a fork. `pull_request_target` and `workflow_run` run the base repository's code."""
 
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentRules:
-    """Patterns of the branches and tags whose jobs may use an environment, and peers of which one has to approve them.
+    """The protection rules of an environment: allowed branch and tag patterns, and the peers that can approve a job.
 
-    Without patterns all branches and tags may, and without approvers nobody has to.
+    If there are no patterns, all refs are allowed. If there are approvers, one of them must approve each job.
     """
 
     branches: tuple[str, ...] = ()
@@ -40,7 +40,10 @@ class EnvironmentRules:
     approvers: tuple[PeerId, ...] = ()
 
     def admits(self, ref: str) -> bool:
-        """May jobs of this git ref use the environment? That of a pull request is `refs/pull/12/merge`."""
+        """Return whether jobs for this git ref can use the environment.
+
+        The ref of a pull request has the form `refs/pull/12/merge`.
+        """
         if not (self.branches or self.tags):
             return True
         patterns, prefix = (self.tags, TAG) if ref.startswith(TAG) else (self.branches, BRANCH)
@@ -48,11 +51,11 @@ class EnvironmentRules:
 
 
 Rules = Mapping[str, EnvironmentRules]
-"""The rules by the name of the environment, in lower case."""
+"""Protection rules by lower-case environment name."""
 
 
 def rules_to_value(rules: Rules) -> dict[str, dict[str, list[str]]]:
-    """Encodes the rules as JSON."""
+    """Convert the rules to JSON values."""
     return {
         name: {"branches": list(rule.branches), "tags": list(rule.tags), "approvers": list(rule.approvers)}
         for name, rule in rules.items()
@@ -60,89 +63,100 @@ def rules_to_value(rules: Rules) -> dict[str, dict[str, list[str]]]:
 
 
 def rules_untrusted(value: object) -> EnvironmentRules:
-    """The rules of one environment, from a decoded JSON value. Raises BadMessage."""
-    f = Fields(value, "environment")
-    branches, tags = (f.texts(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
+    """Parse the rules of one environment from a decoded JSON value. Raise BadMessage if they are invalid."""
+    fields = Fields(value, "environment")
+    branches, tags = (fields.texts(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
     for problem in filter(None, map(pattern_problem, (*branches, *tags))):
         raise BadMessage(f"environment: {problem}")
-    return EnvironmentRules(branches, tags, tuple(map(PeerId, f.texts("approvers", APPROVERS_MAX))))
+    return EnvironmentRules(branches, tags, tuple(map(PeerId, fields.texts("approvers", APPROVERS_MAX))))
 
 
 def is_of_fork(event: str, payload: Mapping[str, object]) -> bool:
-    """Does the code that runs come from a pull request of another repository?"""
-    request = payload.get("pull_request")
-    if event not in OF_FORKS or not isinstance(request, dict):
+    """Return whether the event runs code from a pull request that was opened from another repository."""
+    pull_request = payload.get("pull_request")
+    if event not in OF_FORKS or not isinstance(pull_request, dict):
         return False
-    head, base = (cast("dict[str, object]", request).get(side) for side in ("head", "base"))
+    head, base = (cast("dict[str, object]", pull_request).get(side) for side in ("head", "base"))
     if not isinstance(head, dict) or "repo" not in head:
         return False
     repository = payload.get("repository")
-    own = _full_name(cast("dict[str, object]", base).get("repo")) if isinstance(base, dict) else None
-    return _full_name(cast("dict[str, object]", head)["repo"]) != (own or _full_name(repository))
+    base_name = _full_name(cast("dict[str, object]", base).get("repo")) if isinstance(base, dict) else None
+    return _full_name(cast("dict[str, object]", head)["repo"]) != (base_name or _full_name(repository))
 
 
 def _full_name(repository: object) -> str | None:
-    """None where the repository is gone."""
+    """Return the repository's full name in lower case, or None if the repository was deleted."""
     name = cast("dict[str, object]", repository).get("full_name") if isinstance(repository, dict) else None
     return name.lower() if isinstance(name, str) else None
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The access of one run to environments: `refused` has the reasons against it, `asking` the approvers."""
+    """A run's access to environments.
+
+    `denied` holds the reason for each environment that the run cannot use. `approvers` holds the approvers of each
+    environment that requires approval.
+    """
 
     of_fork: bool = False
     refused: Mapping[str, str] = field(default_factory=dict[str, str])
     asking: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
 
-    def secrets(self, kept: Scoped) -> Scoped:
-        """The secrets that the run may read. The code of a fork may read none."""
-        return {} if self.of_fork else self._open(kept)
+    def secrets(self, values: Scoped) -> Scoped:
+        """Return the secrets that the run can read. A run from a fork gets none."""
+        return {} if self.of_fork else self._open(values)
 
-    def variables(self, kept: Scoped) -> Scoped:
-        """The variables that the run may read. The code of a fork may read none of an environment."""
-        return {"": kept.get("", {})} if self.of_fork else self._open(kept)
+    def variables(self, values: Scoped) -> Scoped:
+        """Return the variables that the run can read. A run from a fork gets no environment-specific variables."""
+        return {"": values.get("", {})} if self.of_fork else self._open(values)
 
-    def _open(self, kept: Scoped) -> Scoped:
-        return {name: inner for name, inner in kept.items() if name not in self.refused}
+    def _open(self, values: Scoped) -> Scoped:
+        return {name: entries for name, entries in values.items() if name not in self.refused}
 
     def told_to(self, submission: Submission) -> Submission:
-        """The submission, with all that its workers have to know.
+        """Return the submission with the environment restrictions that its workers must enforce.
 
-        Workers of release 0.1.0 do not know of it. For them the steps of a job that cannot run are replaced.
+        Workers on release 0.1.0 ignore these restrictions, so the steps of each denied job are also replaced with a
+        step that fails.
         """
-        closed = {**self.refused, **dict.fromkeys(self.asking, "")}
-        if not closed:
+        restricted = {**self.refused, **dict.fromkeys(self.asking, "")}
+        if not restricted:
             return submission
         jobs = tuple(
-            replace(job, steps=(_refusing(job),)) if job.steps and closed.get(_environment(job)) else job
+            replace(job, steps=(_refusing(job),)) if job.steps and restricted.get(_environment(job)) else job
             for job in submission.plan.jobs
         )
-        return replace(submission, plan=replace(submission.plan, jobs=jobs), environments=closed)
+        return replace(submission, plan=replace(submission.plan, jobs=jobs), environments=restricted)
 
 
 def access_of(rules: Rules, event: str, payload: Mapping[str, object], git: Mapping[str, str]) -> Access:
-    """Judges a run by the rules of its environments."""
-    of_fork, ref = is_of_fork(event, payload), _ref_of(event, git)
-    refused: dict[str, str] = {}
+    """Evaluate the environment rules for a run."""
+    from_fork, ref = is_of_fork(event, payload), _ref_of(event, git)
+    denied: dict[str, str] = {}
     for name, rule in rules.items():
-        if of_fork:
-            refused[name] = f"the environment {name} is closed to pull requests of forks"
+        if from_fork:
+            denied[name] = f"the environment {name} is not available to pull requests from forks"
         elif not rule.admits(ref):
-            refused[name] = f"the environment {name} is open to {_admitted(rule)}, and this run is of {_shown(ref)}"
-    asking = {name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in refused}
-    return Access(of_fork, refused, asking)
+            denied[name] = (
+                f"the environment {name} is restricted to {_admitted(rule)}, but this run is for {_shown(ref)}"
+            )
+    approvers = {name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied}
+    return Access(from_fork, denied, approvers)
 
 
 def _ref_of(event: str, git: Mapping[str, str]) -> str:
-    """`pull_request_target` runs what the base branch has."""
+    """Return the ref whose code runs. For `pull_request_target`, this is the base branch."""
     base = git.get("base_ref", "") if event == "pull_request_target" else ""
     return BRANCH + base if base else git.get("ref", "")
 
 
 def _admitted(rule: EnvironmentRules) -> str:
     kinds = (("branch", "branches", rule.branches), ("tag", "tags", rule.tags))
-    return " and ".join(f"the {many if each[1:] else one} {', '.join(each)}" for one, many, each in kinds if each)
+    return " and ".join(
+        f"the {plural if patterns[1:] else singular} {', '.join(patterns)}"
+        for singular, plural, patterns in kinds
+        if patterns
+    )
 
 
 def _shown(ref: str) -> str:
@@ -152,67 +166,78 @@ def _shown(ref: str) -> str:
 
 
 def why_closed(submission: Submission, job: PlannedJob, approved: Iterable[str]) -> str:
-    """Says why a job cannot run in its environment; "" where it can. `approved` are the environments that an approver
-    let it use."""
+    """Return the reason why a job cannot use its environment, or an empty string if it can.
+
+    `approved` lists the environments for which the job has been approved.
+    """
     name = _environment(job)
-    why = submission.environments.get(name)
-    if why == "" and name not in approved:
-        return f"the environment {name} asks for an approval, and nobody whom it names has given one for this job"
-    return why or ""
+    reason = submission.environments.get(name)
+    if reason == "" and name not in approved:
+        return f"the environment {name} requires approval, and none of its approvers has approved this job"
+    return reason or ""
 
 
 def _refusing(job: PlannedJob) -> Step:
-    return Step("__closed", job.position, name="The environment of this job is closed to this run", run="exit 1")
+    return Step("__closed", job.position, name="This run cannot use the job's environment", run="exit 1")
 
 
 def _environment(job: PlannedJob) -> str:
     return (job.environment or "").lower()
 
 
-def gates_of(submission: Submission, asking: Mapping[str, tuple[PeerId, ...]]) -> dict[str, Gate]:
-    """The approvals that jobs wait for, by the ids of the jobs. `asking` has the approvers by environment.
+def gates_of(submission: Submission, approvers_by_environment: Mapping[str, tuple[PeerId, ...]]) -> dict[str, Gate]:
+    """Return the approval gates by job id. `approvers_by_environment` lists the environments that need approval.
 
-    Raises InvalidWorkflow where nobody could let one of them go on.
+    Raise InvalidWorkflow if no peer can approve all environments of a job.
     """
     gates: dict[str, Gate] = {}
-    for job in submission.plan.jobs if asking else ():
+    for job in submission.plan.jobs if approvers_by_environment else ():
         used = _environments_of(submission, job)
-        names = tuple(name for name in sorted(asking) if name in used or ALL in used)
+        names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:
             continue
-        approvers = tuple(peer for peer in asking[names[0]] if all(peer in asking[name] for name in names))
+        approvers = tuple(
+            peer
+            for peer in approvers_by_environment[names[0]]
+            if all(peer in approvers_by_environment[name] for name in names)
+        )
         if not approvers or len(names) > GATED_MAX:
             message = f"{submission.plan.file}: the job {job.job} may use the environments {', '.join(names)}"
-            raise InvalidWorkflow(f"{message}, and nobody approves all of them", "name one environment for the job")
+            raise InvalidWorkflow(
+                f"{message}, and no single peer can approve all of them", "specify a single environment for the job"
+            )
         gates[job.id] = Gate(names, approvers)
     return gates
 
 
 def _environments_of(submission: Submission, job: PlannedJob) -> set[str]:
-    """The environments that a job uses, or those that it calls; ALL where that is known only while the run goes on."""
+    """Return the environments used by a job or by the workflows that it calls.
+
+    The result contains ALL if an environment can only be determined at run time.
+    """
     if job.call is not None:
         return _called_environments(submission, job, job.call)
     if not job.deferred:
         return {job.environment.lower()} if job.environment else set()
     workflow, _ = parse_workflow_untrusted(submission.files.get(submission.plan.file, ""))
-    found = [each.environment for each in workflow.jobs if each.key == job.job] if workflow else [OPEN]
-    return {ALL if OPEN in name else name.lower() for name in found if name}
+    names = [job_file.environment for job_file in workflow.jobs if job_file.key == job.job] if workflow else [OPEN]
+    return {ALL if OPEN in name else name.lower() for name in names if name}
 
 
 def _called_environments(submission: Submission, job: PlannedJob, call: Call) -> set[str]:
-    known = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
+    contexts = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
     try:
         if not job.deferred and not any(map(_reads_needs, call.with_.values())):
-            called = plan_call(submission, job, call_arguments(call, known))
-            return set[str]().union(*(_environments_of(called, inner) for inner in called.plan.jobs))
+            called = plan_call(submission, job, call_arguments(call, contexts))
+            return set[str]().union(*(_environments_of(called, called_job) for called_job in called.plan.jobs))
     except UserError:
-        pass  # the job will say so itself; until then it may mean any
-    others = (text for name, text in submission.files.items() if name != submission.plan.file)
-    return values_used(others).environments - {""}
+        pass  # the error is reported when the job runs; assume that it can use any environment
+    other_sources = (text for name, text in submission.files.items() if name != submission.plan.file)
+    return values_used(other_sources).environments - {""}
 
 
 def _reads_needs(value: bool | float | str) -> bool:
-    """Does an argument depend on what other jobs come to?"""
+    """Return whether an argument depends on the `needs` context."""
     if not isinstance(value, str) or OPEN not in value:
         return False
     return any("needs" in contexts_used(parse_expression(part.text)) for part in parts_of(value) if part.is_expression)

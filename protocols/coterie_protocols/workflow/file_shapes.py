@@ -1,6 +1,6 @@
-"""The values that are allowed in each place of a workflow file, and the contexts that expressions may use there.
+"""The schema of a workflow file: the values allowed at each location, and the contexts available there.
 
-Source: docs.github.com, "Workflow syntax" and "Contexts reference"; GitHub's own schema of workflows.
+Sources: docs.github.com, "Workflow syntax" and "Contexts reference"; GitHub's workflow schema.
 """
 
 from collections.abc import Mapping
@@ -73,7 +73,7 @@ _ACTIVITIES: Final[Mapping[str, str]] = {
     "watch": "started",
     "workflow_run": "requested completed in_progress",
 }
-"""The events with the `types` that each has; those with a form of their own are below."""
+"""The activity types (`types`) of each event. Events with a special syntax are added in `EVENTS`."""
 
 _BRANCHES: Final = ("branches", "branches-ignore")
 _PATHS: Final = ("paths", "paths-ignore")
@@ -86,9 +86,9 @@ _FILTERS: Final[Mapping[str, tuple[str, ...]]] = {
     "image_version": ("names", "versions"),
 }
 EXCLUSIVE: Final = (_BRANCHES, _PATHS, ("tags", "tags-ignore"))
-"""Filters of which an event can have one."""
+"""Pairs of filters that cannot be combined for the same event."""
 FILTERS: Final = frozenset({*_BRANCHES, *_PATHS, "tags", "tags-ignore", "types", "workflows"})
-"""The filters that a trigger keeps."""
+"""The filters that are stored in a `Trigger`."""
 
 
 def _event(name: str, activities: str) -> Shape:

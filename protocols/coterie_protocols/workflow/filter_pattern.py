@@ -1,11 +1,11 @@
-"""The patterns of `branches`, `tags` and `paths`: GitHub's own language, neither fnmatch's nor gitignore's.
+"""Match `branches`, `tags` and `paths` patterns. GitHub's syntax differs from both fnmatch and gitignore.
 
-`*` stands for anything but `/`, `**` for anything, `[]` for one of its characters; `?` and `+` repeat the character
-before them, `\\` takes a meaning away. A pattern is matched with the whole name. Source: docs.github.com, "Workflow
-syntax", filter pattern cheat sheet.
+`*` matches any characters except `/`, `**` matches any characters, and `[]` matches one of the listed characters. `?`
+and `+` are quantifiers for the preceding character, and `\\` escapes the next one. A pattern must match the whole name.
+Source: docs.github.com, "Workflow syntax", filter pattern cheat sheet.
 
-A regular expression could be made to search for hours by a pattern with many `**`. So names are read by a state
-machine, whose time grows with the length of the name alone.
+With a regular expression, a pattern with many `**` could backtrack for hours. Patterns are therefore compiled to a
+state machine, which runs in time linear in the length of the name.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,12 +18,15 @@ _STEPS_KEPT_MAX: Final = 10_000
 
 
 class BadFilterPattern(ValueError):
-    """The text is no pattern; the message says why, to follow the pattern itself in a sentence."""
+    """An invalid filter pattern. The message is the reason, worded to follow the pattern in an error message."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """One of `characters`, or with `but` any other one. `least` is 0 or 1; `many` lets it repeat."""
+    """An element of a pattern that matches one of `characters`, or any other character if `negated` is set.
+
+    `min_count` is 0 or 1. If `repeats` is set, the element can match any number of times.
+    """
 
     characters: frozenset[str]
     but: bool = False
@@ -43,7 +46,10 @@ _States = frozenset[int]
 
 @dataclass(slots=True)
 class _Matcher:
-    """The parts as a state machine; state n has the parts from n on before it. `leaps` may be taken for nothing."""
+    """A nondeterministic state machine for a pattern. In state n, the atoms from index n on remain to be matched.
+
+    `skips` holds additional transitions that consume no input.
+    """
 
     parts: tuple[_Part, ...]
     leaps: dict[int, int]
@@ -58,14 +64,14 @@ class _Matcher:
         return len(self.parts) in states
 
     def _step(self, states: _States, character: str) -> _States:
-        known = self._steps.get((states, character))
-        if known is None:
+        next_states = self._steps.get((states, character))
+        if next_states is None:
             if len(self._steps) >= _STEPS_KEPT_MAX:
                 self._steps.clear()
-            taking = [state for state in states if state < len(self.parts) and self.parts[state].takes(character)]
-            after = {state + 1 for state in taking} | {state for state in taking if self.parts[state].many}
-            known = self._steps[(states, character)] = self._reach(after)
-        return known
+            accepting = [state for state in states if state < len(self.parts) and self.parts[state].takes(character)]
+            successors = {state + 1 for state in accepting} | {state for state in accepting if self.parts[state].many}
+            next_states = self._steps[(states, character)] = self._reach(successors)
+        return next_states
 
     def _reach(self, states: set[int]) -> _States:
         reached: set[int] = set()
@@ -82,22 +88,24 @@ class _Matcher:
 
 
 def pattern_problem(pattern: str) -> str | None:
-    """Explains what is wrong with a pattern of a filter, None if nothing is."""
+    """Return an error message if the filter pattern is invalid, or None if it is valid."""
     try:
         _matcher(pattern.removeprefix("!"))
     except BadFilterPattern as error:
-        return f"Invalid pattern '{pattern}': {error}"
+        return f"invalid pattern '{pattern}': {error}"
     return None
 
 
 def matches(pattern: str, name: str) -> bool:
-    """Does the pattern, without a leading `!`, match the whole name? Raises BadPattern."""
+    """Return whether a pattern without a leading `!` matches the whole name. Raise BadFilterPattern if invalid."""
     return _matcher(pattern).matches(name)
 
 
 def included(patterns: Sequence[str], name: str) -> str | None:
-    """The pattern that lets `name` in, by `branches`, `tags` or `paths`: the last one that matches counts, and `!`
-    shuts out. Raises BadPattern."""
+    """Return the pattern of a `branches`, `tags` or `paths` filter that includes `name`, or None.
+
+    The last matching pattern wins, and a leading `!` excludes the name. Raise BadFilterPattern for an invalid pattern.
+    """
     for pattern in reversed(patterns):
         if matches(pattern.removeprefix("!"), name):
             return None if pattern.startswith("!") else pattern
@@ -105,7 +113,10 @@ def included(patterns: Sequence[str], name: str) -> str | None:
 
 
 def ignored(patterns: Iterable[str], name: str) -> str | None:
-    """The pattern of a `-ignore` filter that leaves `name` out: each counts for itself, and `!x` is all but x."""
+    """Return the pattern of an `-ignore` filter that excludes `name`, or None.
+
+    Each pattern is applied independently, and `!x` matches everything except x.
+    """
     for pattern in patterns:
         if matches(pattern.removeprefix("!"), name) != pattern.startswith("!"):
             return pattern
@@ -115,60 +126,60 @@ def ignored(patterns: Iterable[str], name: str) -> str | None:
 @lru_cache(maxsize=1024)
 def _matcher(pattern: str) -> _Matcher:
     if len(pattern) > PATTERN_CHARS_MAX:
-        raise BadFilterPattern(f"it has more than {PATTERN_CHARS_MAX} characters")
-    parts: list[_Part] = []
-    leaps: dict[int, int] = {}
-    at = 0
-    while at < len(pattern):
-        character = pattern[at]
-        if pattern.startswith("**", at):
-            at += 2
-            if pattern.startswith("/", at) and (at == 2 or pattern[at - 3] == "/"):
-                leaps[len(parts)] = len(parts) + 3  # whole folders with their `/`, or none at all
-                parts.append(_NOTHING)
-            parts.append(_ANYTHING)
+        raise BadFilterPattern(f"it is longer than {PATTERN_CHARS_MAX} characters")
+    atoms: list[_Part] = []
+    skips: dict[int, int] = {}
+    offset = 0
+    while offset < len(pattern):
+        character = pattern[offset]
+        if pattern.startswith("**", offset):
+            offset += 2
+            if pattern.startswith("/", offset) and (offset == 2 or pattern[offset - 3] == "/"):
+                skips[len(atoms)] = len(atoms) + 3  # `**/` also matches zero directories
+                atoms.append(_NOTHING)
+            atoms.append(_ANYTHING)
         elif character == "*":
-            parts.append(_NO_SLASH)
-            at += 1
-        elif character in "?+" and parts and not parts[-1].many:
-            before = parts[-1]
-            parts[-1] = _Part(before.characters, before.but, least=0 if character == "?" else 1)
+            atoms.append(_NO_SLASH)
+            offset += 1
+        elif character in "?+" and atoms and not atoms[-1].many:
+            previous = atoms[-1]
+            atoms[-1] = _Part(previous.characters, previous.but, least=0 if character == "?" else 1)
             if character == "+":
-                parts.append(_Part(before.characters, before.but, least=0, many=True))
-            at += 1
+                atoms.append(_Part(previous.characters, previous.but, least=0, many=True))
+            offset += 1
         else:
-            part, at = _one_character(pattern, at)
-            parts.append(part)
-    return _Matcher(tuple(parts), leaps)
+            atom, offset = _one_character(pattern, offset)
+            atoms.append(atom)
+    return _Matcher(tuple(atoms), skips)
 
 
-def _one_character(pattern: str, at: int) -> tuple[_Part, int]:
-    """The part that stands for one character at `at`, and where the next begins."""
-    if pattern[at] == "[":
-        end = pattern.find("]", at)
+def _one_character(pattern: str, offset: int) -> tuple[_Part, int]:
+    """Parse the single-character atom at `offset`. Return it and the offset that follows it."""
+    if pattern[offset] == "[":
+        end = pattern.find("]", offset)
         if end < 0:
-            raise BadFilterPattern("a '[' is never closed")
-        return _Part(_class_of(pattern[at + 1 : end])), end + 1
-    if pattern[at] == "\\":
-        if at + 1 == len(pattern):
-            raise BadFilterPattern("nothing follows the last '\\'")
-        at += 1
-    return _Part(frozenset(pattern[at])), at + 1
+            raise BadFilterPattern("'[' has no closing ']'")
+        return _Part(_class_of(pattern[offset + 1 : end])), end + 1
+    if pattern[offset] == "\\":
+        if offset + 1 == len(pattern):
+            raise BadFilterPattern("it ends with an unescaped '\\'")
+        offset += 1
+    return _Part(frozenset(pattern[offset])), offset + 1
 
 
 def _class_of(text: str) -> frozenset[str]:
     if not text:
-        raise BadFilterPattern("'[]' names no character")
+        raise BadFilterPattern("'[]' is empty")
     characters: set[str] = set()
-    at = 0
-    while at < len(text):
-        first, last = text[at], text[at]
-        if text[at + 1 : at + 2] == "-" and at + 2 < len(text):
-            last = text[at + 2]
-            at += 2
-        at += 1
-        alike = all(each.isascii() and (each.isalpha() or each.isdigit()) for each in (first, last))
-        if first != last and not (alike and first.isdigit() == last.isdigit() and first < last):
-            raise BadFilterPattern(f"'{first}-{last}' is no range; ranges are of a-z, A-Z and 0-9")
+    offset = 0
+    while offset < len(text):
+        first, last = text[offset], text[offset]
+        if text[offset + 1 : offset + 2] == "-" and offset + 2 < len(text):
+            last = text[offset + 2]
+            offset += 2
+        offset += 1
+        is_alphanumeric = all(bound.isascii() and (bound.isalpha() or bound.isdigit()) for bound in (first, last))
+        if first != last and not (is_alphanumeric and first.isdigit() == last.isdigit() and first < last):
+            raise BadFilterPattern(f"'{first}-{last}' is not a valid range; ranges must be within a-z, A-Z or 0-9")
         characters.update(chr(code) for code in range(ord(first), ord(last) + 1))
     return frozenset(characters)

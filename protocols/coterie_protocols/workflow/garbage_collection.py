@@ -1,4 +1,4 @@
-"""Pauses the garbage collector while many objects are made."""
+"""Pause the garbage collector while many objects are being allocated."""
 
 import gc
 from collections.abc import Generator
@@ -7,10 +7,10 @@ from contextlib import contextmanager
 
 @contextmanager
 def collection_paused() -> Generator[None]:
-    """Pauses the cyclic garbage collector, which would look again and again at objects that are still in use.
+    """Pause the cyclic garbage collector, which would otherwise repeatedly scan objects that are still in use.
 
-    That saves a third of the time when 100,000 steps are read and planned. If several threads pause it at once, the
-    first one to finish ends the pause of all.
+    This saves a third of the time needed to parse and plan 100,000 steps. If several threads pause the collector at the
+    same time, the first to finish can re-enable it for all of them.
     """
     was_enabled = gc.isenabled()
     gc.disable()

@@ -1,4 +1,4 @@
-"""Gives the inputs of a run the types that the workflow declares for them."""
+"""Convert the inputs of a run to the types that the workflow declares."""
 
 import math
 from collections.abc import Mapping
@@ -17,34 +17,36 @@ from coterie_protocols.workflow.expressions.values import (
 from coterie_protocols.workflow.model import InputSpec, Json
 
 DISPATCH: Final = "workflow_dispatch"
-"""The event of runs that a user starts by hand, with inputs."""
+"""The event for runs that a user starts manually, optionally with inputs."""
 
 
-def typed_inputs(specs: Mapping[str, InputSpec], given: Mapping[str, str], *, require: bool = True) -> dict[str, Json]:
-    """The `inputs` context: every declared input, typed, from what was given and the defaults.
+def typed_inputs(
+    specs: Mapping[str, InputSpec], supplied: Mapping[str, str], *, require: bool = True
+) -> dict[str, Json]:
+    """Build the `inputs` context, with a typed value for each declared input, from `supplied` and the defaults.
 
-    Names ignore case. Without `require` a missing required input takes its type's empty value. Raises UserError for
-    an unknown input, a missing one, and a value that does not fit.
+    Names are case-insensitive. If `require` is false, a missing required input gets the empty value of its type. Raise
+    UserError if an input is unknown, missing or invalid.
     """
     declared = {fold(name): name for name in specs}
-    unknown = [name for name in given if fold(name) not in declared]
+    unknown = [name for name in supplied if fold(name) not in declared]
     if unknown:
-        known = "its inputs are " + ", ".join(specs) if specs else "it has none"
-        raise UserError(f"The workflow has no input '{unknown[0]}'; {known}", "Give inputs as --input NAME=VALUE")
-    values = {declared[fold(name)]: value for name, value in given.items()}
+        available = "its inputs are " + ", ".join(specs) if specs else "it declares no inputs"
+        raise UserError(f"the workflow has no input '{unknown[0]}'; {available}", "pass inputs as --input NAME=VALUE")
+    values = {declared[fold(name)]: value for name, value in supplied.items()}
     return {name: _typed(name, spec, values.get(name), require) for name, spec in specs.items()}
 
 
 def input_texts(inputs: Mapping[str, Json]) -> dict[str, Json]:
-    """The inputs as `github.event.inputs` has them: always text."""
+    """Convert the inputs to strings, as in `github.event.inputs`."""
     return {name: to_text(value) for name, value in inputs.items()}
 
 
-def _typed(name: str, spec: InputSpec, given: str | None, require: bool) -> Json:
-    text = spec.default if given is None else given
+def _typed(name: str, spec: InputSpec, supplied: str | None, require: bool) -> Json:
+    text = spec.default if supplied is None else supplied
     if text is None:
         if spec.required and require and spec.type not in ("boolean", "choice"):
-            raise UserError(f"The input '{name}' is required", f"Add --input {name}=VALUE")
+            raise UserError(f"the input '{name}' is required", f"add --input {name}=VALUE")
         return _empty(spec)
     return _of_text(name, spec, text)
 
@@ -52,7 +54,7 @@ def _typed(name: str, spec: InputSpec, given: str | None, require: bool) -> Json
 def _of_text(name: str, spec: InputSpec, text: str) -> Json:
     problem = input_problem(name, spec, text)
     if problem:
-        raise UserError(problem, f"Correct --input {name}=VALUE")
+        raise UserError(problem, f"correct the value of --input {name}=VALUE")
     match spec.type:
         case "boolean":
             return text.lower() == "true"
@@ -65,17 +67,17 @@ def _of_text(name: str, spec: InputSpec, text: str) -> Json:
 
 
 def called_inputs(
-    specs: Mapping[str, InputSpec], given: Mapping[str, Json], contexts: Mapping[str, Json], *, typed: bool = True
+    specs: Mapping[str, InputSpec], supplied: Mapping[str, Json], contexts: Mapping[str, Json], *, typed: bool = True
 ) -> dict[str, Json]:
-    """The `inputs` context of a called workflow: every declared input, from what the caller gave and the defaults.
+    """Build the `inputs` context of a called workflow from the caller's arguments and the defaults.
 
-    Names ignore case; defaults may hold expressions over `contexts`. A text is no boolean and no number, unless what
-    was given is not `typed`, as on a command line. Raises InvalidWorkflow for an input that is not declared, one that
-    is missing, and a value of the wrong type.
+    Names are case-insensitive, and defaults can contain expressions that use `contexts`. Strings are converted to
+    booleans and numbers only if `typed` is false, as for command-line arguments. Raise InvalidWorkflow if an input is
+    undeclared, missing or of the wrong type.
     """
     declared = {fold(name): name for name in specs}
     values: dict[str, Json] = {}
-    for name, value in given.items():
+    for name, value in supplied.items():
         if fold(name) not in declared:
             raise InvalidWorkflow(f"Invalid input, {name} is not defined in the referenced workflow.")
         key = declared[fold(name)]
@@ -99,8 +101,8 @@ def _called(name: str, spec: InputSpec, values: Mapping[str, Json], contexts: Ma
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if (spec.type == "boolean" and isinstance(value, bool)) or (spec.type == "number" and is_number):
         return value
-    shown = to_text(value) if is_primitive(value) else to_json(value)
-    raise InvalidWorkflow(f"The input '{name}' of the called workflow must be a {spec.type}, not '{shown[:80]}'")
+    formatted = to_text(value) if is_primitive(value) else to_json(value)
+    raise InvalidWorkflow(f"the input '{name}' of the called workflow must be a {spec.type}, not '{formatted[:80]}'")
 
 
 def _empty(spec: InputSpec) -> Json:
@@ -118,11 +120,11 @@ def _empty(spec: InputSpec) -> Json:
 
 
 def input_problem(name: str, spec: InputSpec, text: str) -> str | None:
-    """The reason why `text` is not a valid value for the input, in one sentence; None if it is valid."""
+    """Return an error message if `text` is not a valid value for the input, or None if it is valid."""
     if spec.type == "choice" and text not in spec.options:
-        return f"The input '{name}' must be one of {', '.join(spec.options)}, not '{text}'"
+        return f"the input '{name}' must be one of {', '.join(spec.options)}, not '{text}'"
     if spec.type == "boolean" and text.lower() not in ("true", "false"):
-        return f"The input '{name}' must be true or false, not '{text}'"
+        return f"the input '{name}' must be true or false, not '{text}'"
     if spec.type == "number" and (not text.strip() or not math.isfinite(parse_number(text))):
-        return f"The input '{name}' must be a number, not '{text}'"
+        return f"the input '{name}' must be a number, not '{text}'"
     return None

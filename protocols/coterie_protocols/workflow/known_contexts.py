@@ -1,6 +1,6 @@
-"""Builds the contexts that expressions can use before a job has started, with the payload of the event.
+"""Build the event payload and the contexts that are available to expressions before a job starts.
 
-Source: docs.github.com, "Webhook events and payloads"; fields that only GitHub's own pages need are left out.
+Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub's web interface needs are omitted.
 """
 
 from collections.abc import Mapping
@@ -13,15 +13,15 @@ from coterie_protocols.workflow.trigger_filters import text_at
 
 SERVER_URL: Final = "https://github.com"
 ORIGIN: Final = "origin"
-"""Among the facts of git: the repository with its host, as in github.com/acme/app."""
+"""The git metadata key for the repository including its host, as in github.com/acme/app."""
 FOLDER: Final = "folder"
-"""Among them too: a hash of the folder of a repository that has no host."""
+"""The git metadata key for the hash of a repository's directory, used if the repository has no host."""
 FIRST_RUN: Final[Mapping[str, Json]] = {"run_id": "1", "run_number": "1", "run_attempt": "1"}
-"""The numbers that a plan shows before its run is known: groups and names are often made of them."""
+"""Placeholder run numbers for planning, since concurrency groups and names often use them before the run exists."""
 
 
 def known_github(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, Json]:
-    """The `github` context as far as it is known when a run is planned; `git` as in a submission."""
+    """Return the part of the `github` context that is available at planning time. `git` is `Submission.git`."""
     return {
         **FIRST_RUN,
         **git,
@@ -33,7 +33,7 @@ def known_github(event: str, payload: Mapping[str, Json], git: Mapping[str, str]
 
 
 def known_contexts(submission: Submission) -> dict[str, Json]:
-    """The contexts github, inputs and vars, the same on every peer."""
+    """Return the github, inputs and vars contexts, which are the same on every peer."""
     github = known_github(submission.event, submission.payload, submission.git)
     return {
         "github": {"workflow": submission.plan.name, **github},
@@ -43,7 +43,7 @@ def known_contexts(submission: Submission) -> dict[str, Json]:
 
 
 def strategy_context(strategy: Strategy) -> dict[str, Json]:
-    """The `strategy` context of one cell."""
+    """Return the `strategy` context of a matrix job."""
     return {
         "fail-fast": strategy.fail_fast,
         "job-index": strategy.job_index,
@@ -53,23 +53,23 @@ def strategy_context(strategy: Strategy) -> dict[str, Json]:
 
 
 def complete_payload(
-    event: str, given: Mapping[str, Json], git: Mapping[str, str], workflow: str, inputs: Mapping[str, Json]
+    event: str, overrides: Mapping[str, Json], git: Mapping[str, str], workflow: str, inputs: Mapping[str, Json]
 ) -> dict[str, Json]:
-    """The payload of an event for the file `workflow`. Values in `given` take precedence; `inputs` are typed."""
-    known: dict[str, Json] = {"repository": repository_of(git), "sender": person(git.get("actor", ""))}
+    """Build the event payload for the file `workflow`. Values in `overrides` take precedence; `inputs` are typed."""
+    defaults: dict[str, Json] = {"repository": repository_of(git), "sender": person(git.get("actor", ""))}
     if event in (DISPATCH, "schedule"):
-        known["workflow"] = workflow
+        defaults["workflow"] = workflow
     if event == DISPATCH:
-        known["ref"] = git.get("ref", "")
-        known["inputs"] = input_texts(inputs)
+        defaults["ref"] = git.get("ref", "")
+        defaults["inputs"] = input_texts(inputs)
     elif event == "push":
-        known |= {"ref": git.get("ref", ""), "after": git.get("sha", ""), "created": False, "deleted": False}
-        known |= {"forced": False, "pusher": {"name": git.get("actor", "")}}
-    return {**known, **given}
+        defaults |= {"ref": git.get("ref", ""), "after": git.get("sha", ""), "created": False, "deleted": False}
+        defaults |= {"forced": False, "pusher": {"name": git.get("actor", "")}}
+    return {**defaults, **overrides}
 
 
 def repository_of(git: Mapping[str, str]) -> dict[str, Json]:
-    """The `repository` of a payload, from the facts of a submission."""
+    """Build the `repository` object of a payload from a submission's git metadata."""
     full_name = git.get("repository", "")
     owner, _, name = full_name.rpartition("/")
     return {
@@ -83,28 +83,36 @@ def repository_of(git: Mapping[str, str]) -> dict[str, Json]:
 
 
 def person(name: str) -> dict[str, Json]:
-    """A user as payloads name them."""
+    """Build the object that represents a user in a payload."""
     return {"login": name, "type": "User"}
 
 
 def git_of(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, str]:
-    """The facts of a submission, where the payload of an event tells others than the source tree does."""
-    told: dict[str, str] = {}
+    """Return the git metadata of the source tree, overridden by the values in the event payload."""
+    overrides: dict[str, str] = {}
     if event == "push":
-        told = {"ref": text_at(payload, "ref"), "sha": text_at(payload, "after")}
+        overrides = {"ref": text_at(payload, "ref"), "sha": text_at(payload, "after")}
     elif event in ("pull_request", "pull_request_target"):
         number = payload.get("number")
-        request = ("pull_request", "head"), ("pull_request", "base")
-        told = {"head_ref": text_at(payload, *request[0], "ref"), "base_ref": text_at(payload, *request[1], "ref")}
-        told["sha"] = text_at(payload, "pull_request", "merge_commit_sha") or text_at(payload, *request[0], "sha")
-        told["ref"] = f"refs/pull/{to_text(number)}/merge" if isinstance(number, int) else ""
-    told |= {"actor": text_at(payload, "sender", "login"), "repository": text_at(payload, "repository", "full_name")}
-    facts = {**git, **{name: value for name, value in told.items() if value}}
-    return {**facts, **ref_facts(facts.get("ref", ""))}
+        side_paths = ("pull_request", "head"), ("pull_request", "base")
+        overrides = {
+            "head_ref": text_at(payload, *side_paths[0], "ref"),
+            "base_ref": text_at(payload, *side_paths[1], "ref"),
+        }
+        overrides["sha"] = text_at(payload, "pull_request", "merge_commit_sha") or text_at(
+            payload, *side_paths[0], "sha"
+        )
+        overrides["ref"] = f"refs/pull/{to_text(number)}/merge" if isinstance(number, int) else ""
+    overrides |= {
+        "actor": text_at(payload, "sender", "login"),
+        "repository": text_at(payload, "repository", "full_name"),
+    }
+    metadata = {**git, **{name: value for name, value in overrides.items() if value}}
+    return {**metadata, **ref_facts(metadata.get("ref", ""))}
 
 
 def ref_facts(ref: str) -> dict[str, str]:
-    """ref_name and ref_type of a full ref, empty where it is none."""
+    """Return `ref_name` and `ref_type` for a full ref, or an empty dict for any other string."""
     for prefix, kind in (("refs/heads/", "branch"), ("refs/tags/", "tag"), ("refs/pull/", "branch")):
         if ref.startswith(prefix):
             return {"ref_name": ref.removeprefix(prefix), "ref_type": kind}

@@ -1,6 +1,6 @@
-"""Expands a matrix into its cells.
+"""Expand a matrix into its combinations.
 
-Source of the rules: docs.github.com, "Running variations of jobs in a workflow", and GitHub's own matrix builder.
+Sources: docs.github.com, "Running variations of jobs in a workflow", and GitHub's matrix builder.
 """
 
 import math
@@ -13,13 +13,13 @@ from coterie_protocols.workflow.model import Json
 
 CELLS_MAX: Final = 256
 MATCHES_MAX: Final = 500_000
-"""The number of times that combinations may be compared with items of `include` or `exclude`."""
+"""The maximum number of comparisons between combinations and `include` or `exclude` entries."""
 
 Cell = dict[str, Json]
 
 
 class MatrixProblem(Exception):
-    """A matrix that cannot be expanded, in words for its author; `path` leads to the part that is to blame."""
+    """An error in a matrix. The message is for the workflow's author, and `path` locates the invalid value."""
 
     def __init__(self, message: str, *path: str | int) -> None:
         super().__init__(message)
@@ -28,14 +28,17 @@ class MatrixProblem(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ExpandedCell:
-    """One combination; `segments` are the values that stand in the job's name."""
+    """One combination of a matrix. `segments` are the values that appear in the job's name."""
 
     values: Mapping[str, Json]
     segments: tuple[str, ...]
 
 
 def expand_matrix(matrix: Json) -> tuple[ExpandedCell, ...]:
-    """The cells of a matrix, the first key varying slowest, then the added combinations. Raises MatrixProblem."""
+    """Return the combinations of a matrix, with the first key varying slowest, and then those added by `include`.
+
+    Raise MatrixError if the matrix is invalid.
+    """
     if not isinstance(matrix, dict):
         raise MatrixProblem(misfit(matrix))
     vectors = {key: _vector(key, value) for key, value in matrix.items() if key not in ("include", "exclude")}
@@ -45,10 +48,10 @@ def expand_matrix(matrix: Json) -> tuple[ExpandedCell, ...]:
         raise MatrixProblem("Matrix must define at least one vector")
     _check_filters(vectors, include, exclude)
     _check_size(vectors, include, exclude)
-    cells = list(_combined(vectors, include, exclude))
-    if len(cells) > CELLS_MAX:
-        raise MatrixProblem(f"The matrix has {len(cells)} combinations; the limit is {CELLS_MAX}")
-    return tuple(cells)
+    combinations = list(_combined(vectors, include, exclude))
+    if len(combinations) > CELLS_MAX:
+        raise MatrixProblem(f"the matrix has {len(combinations)} combinations; the limit is {CELLS_MAX}")
+    return tuple(combinations)
 
 
 def _vector(key: str, value: Json) -> list[Json]:
@@ -64,9 +67,9 @@ def _filters(key: str, value: Json) -> list[Cell]:
     if not isinstance(items, list):
         raise MatrixProblem(misfit(items), key)
     filters: list[Cell] = []
-    for place, item in enumerate(items):
+    for index, item in enumerate(items):
         if not isinstance(item, dict):
-            raise MatrixProblem(misfit(item), key, place)
+            raise MatrixProblem(misfit(item), key, index)
         filters.append(item)
     return filters
 
@@ -76,65 +79,69 @@ def _check_filters(vectors: Mapping[str, list[Json]], include: list[Cell], exclu
         raise MatrixProblem("Matrix include mapping does not contain any values", "include", include.index({}))
     if not all(exclude):
         raise MatrixProblem("Matrix exclude filter must not be empty", "exclude", exclude.index({}))
-    known = {fold(key) for key in vectors}
-    for place, one in enumerate(exclude):
-        for key in one:
-            if fold(key) not in known:
+    vector_keys = {fold(key) for key in vectors}
+    for index, exclusion in enumerate(exclude):
+        for key in exclusion:
+            if fold(key) not in vector_keys:
                 message = f"Matrix exclude key '{key}' does not match any key within the matrix"
-                raise MatrixProblem(message, "exclude", place, key)
+                raise MatrixProblem(message, "exclude", index, key)
 
 
 def _check_size(vectors: Mapping[str, list[Json]], include: list[Cell], exclude: list[Cell]) -> None:
-    """Refuses a product that is far too large before it is built; `exclude` may still bring it under the limit."""
+    """Reject a product that is far too large before building it. `exclude` may bring a smaller one under the limit."""
     product = math.prod(map(len, vectors.values()))
     if (product > CELLS_MAX and not exclude) or product * (1 + len(include) + len(exclude)) > MATCHES_MAX:
-        raise MatrixProblem(f"The matrix has {product} combinations before 'exclude'; the limit is {CELLS_MAX}")
+        raise MatrixProblem(
+            f"the matrix has {product} combinations before 'exclude' is applied; the limit is {CELLS_MAX}"
+        )
 
 
 def _combined(vectors: Mapping[str, list[Json]], include: list[Cell], exclude: list[Cell]) -> Iterator[ExpandedCell]:
     matched = [False] * len(include)
     names = {fold(key) for key in vectors}
-    split = [_split(item, names) for item in include]
+    inclusions = [_split(item, names) for item in include]
     for original in _product(vectors):
-        if any(_matches(one, original) for one in exclude):
+        if any(_matches(exclusion, original) for exclusion in exclude):
             continue
         added: Cell = {}
-        for place, (filter_, extra) in enumerate(split):
+        for index, (filter_, extra) in enumerate(inclusions):
             if _matches(filter_, original):
-                matched[place] = True
+                matched[index] = True
                 added.update(extra)
         yield ExpandedCell({**original, **added}, _segments(original))
-    for place, (filter_, extra) in enumerate(split):
-        if not matched[place]:
-            cell = {**filter_, **extra}
-            yield ExpandedCell(cell, _segments(cell))
+    for index, (filter_, extra) in enumerate(inclusions):
+        if not matched[index]:
+            combination = {**filter_, **extra}
+            yield ExpandedCell(combination, _segments(combination))
 
 
 def _product(vectors: Mapping[str, list[Json]]) -> Iterator[Cell]:
     if not vectors:
         return
-    cells: list[Cell] = [{}]
+    combinations: list[Cell] = [{}]
     for key, vector in vectors.items():
-        cells = [{**cell, key: value} for cell in cells for value in vector]
-    yield from cells
+        combinations = [{**combination, key: value} for combination in combinations for value in vector]
+    yield from combinations
 
 
 def _split(item: Cell, names: set[str]) -> tuple[Cell, Cell]:
-    """The part of an include item that must agree with a combination, and the part that it adds."""
-    agree = {key: value for key, value in item.items() if fold(key) in names}
-    return agree, {key: value for key, value in item.items() if key not in agree}
+    """Split an `include` entry into the keys that must match a combination and the keys that it adds."""
+    criteria = {key: value for key, value in item.items() if fold(key) in names}
+    return criteria, {key: value for key, value in item.items() if key not in criteria}
 
 
-def _matches(wanted: Json, found: Json) -> bool:
-    """Tells whether every leaf of `wanted` is equal, loosely, to the value at its place in `found`."""
-    if isinstance(wanted, dict):
-        return isinstance(found, dict) and all(_matches(value, _get(found, key)) for key, value in wanted.items())
-    if isinstance(wanted, list):
-        if not isinstance(found, list):
-            return not wanted
-        padded = [*found, *[None] * (len(wanted) - len(found))]
-        return all(_matches(one, other) for one, other in zip(wanted, padded, strict=False))
-    return equals(found, wanted)
+def _matches(expected: Json, actual: Json) -> bool:
+    """Return whether each leaf of `expected` is loosely equal to the corresponding value in `actual`."""
+    if isinstance(expected, dict):
+        return isinstance(actual, dict) and all(_matches(value, _get(actual, key)) for key, value in expected.items())
+    if isinstance(expected, list):
+        if not isinstance(actual, list):
+            return not expected
+        padded = [*actual, *[None] * (len(expected) - len(actual))]
+        return all(
+            _matches(expected_item, actual_item) for expected_item, actual_item in zip(expected, padded, strict=False)
+        )
+    return equals(actual, expected)
 
 
 def _get(container: Mapping[str, Json], key: str) -> Json:

@@ -1,7 +1,7 @@
-"""The typed form of a workflow file: the parser makes it, the planner expands it, and a runner executes it.
+"""The data model of a workflow, which the parser produces, the planner expands and the runner executes.
 
-Strings that may hold `${{ … }}` are kept as written and are called templates; `Expr` marks a scalar of another
-type (a number, a boolean) that was written as one whole expression.
+Strings that can contain `${{ … }}` are stored unevaluated and are called templates. `Expr` represents a non-string
+scalar (a number or a boolean) that was written as an expression.
 """
 
 from collections.abc import Mapping
@@ -12,11 +12,11 @@ Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 Severity = Literal["error", "warning"]
 
 JOBS_MAX: Final = 10_000
-"""The number of jobs that a plan can have, each cell of a matrix counted."""
+"""The maximum number of jobs in a plan, counting each matrix combination."""
 
 
 class Position(NamedTuple):
-    """A place in a file; both numbers count from 1."""
+    """A one-based line and column in a file."""
 
     line: int
     column: int
@@ -24,9 +24,10 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A problem in a file, and its place.
+    """An error or warning in a file.
 
-    `holder` is where the value begins that has the fault inside it, when that is another place; GitHub tells that one.
+    If the problem is in the middle of a value, `value_position` is the start of that value, which is the position that
+    GitHub reports.
     """
 
     message: str
@@ -44,11 +45,10 @@ class Expr:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step. Exactly one of `run`, `uses`, `wait` and `cancel` is given; `id` is unique in the job (generated ones
-    begin `__`).
+    """A step. Exactly one of `run`, `uses`, `wait` and `cancel` is set.
 
-    A `background` step does not keep the next one waiting. `wait` names those to wait for, none meaning all; `cancel`
-    names the one to stop.
+    `id` is unique within the job; generated ids start with `__`. A `background` step does not block the next step.
+    `wait` lists the background steps to wait for, or is empty to wait for all of them. `cancel` is the step to stop.
     """
 
     id: str
@@ -70,7 +70,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
-    """`defaults.run`, of a workflow or a job: templates."""
+    """The `defaults.run` of a workflow or job. Both fields are templates."""
 
     shell: str | None = None
     working_directory: str | None = None
@@ -78,7 +78,7 @@ class Defaults:
 
 @dataclass(frozen=True, slots=True)
 class Strategy:
-    """The `strategy` context of one cell. `max_parallel` 0 means without limit."""
+    """The `strategy` context of a matrix job. A `max_parallel` of 0 means unlimited."""
 
     fail_fast: bool = True
     job_index: int = 0
@@ -88,7 +88,7 @@ class Strategy:
 
 @dataclass(frozen=True, slots=True)
 class InputSpec:
-    """An input of `workflow_dispatch` or `workflow_call`; of the latter the default may hold expressions."""
+    """An input of `workflow_dispatch` or `workflow_call`. For `workflow_call`, the default can contain expressions."""
 
     type: Literal["string", "boolean", "choice", "number", "environment"] = "string"
     required: bool = False
@@ -99,9 +99,9 @@ class InputSpec:
 
 @dataclass(frozen=True, slots=True)
 class Concurrency:
-    """`concurrency` of a workflow or a job, evaluated. `group` ignores case.
+    """The evaluated `concurrency` of a workflow or job. `group` is case-insensitive.
 
-    `pending_max` is how many may wait for the one that goes on: 1, or with `queue: max` 100.
+    `pending_max` is the number of runs or jobs that can wait for the active one: 1, or 100 with `queue: max`.
     """
 
     group: str
@@ -111,9 +111,9 @@ class Concurrency:
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """One event that a workflow listens to, with its filters as written; None where a filter is not given.
+    """An event that triggers a workflow, with its filters. A filter that is not specified is None.
 
-    `schedules` are the (cron, time zone) pairs of `schedule`; `workflows` those that `workflow_run` names.
+    `schedules` holds the (cron, time zone) pairs of `schedule`, and `workflows` holds the names for `workflow_run`.
     """
 
     event: str
@@ -130,8 +130,10 @@ class Trigger:
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """`on.workflow_call`: what a reusable workflow takes and gives. `secrets` tells of each whether it is required,
-    `outputs` are templates over the `jobs` context."""
+    """The inputs, secrets and outputs that a reusable workflow declares in `on.workflow_call`.
+
+    `secrets` maps each name to whether it is required. `outputs` are templates that can use the `jobs` context.
+    """
 
     inputs: Mapping[str, InputSpec] = field(default_factory=dict[str, InputSpec])
     secrets: Mapping[str, bool] = field(default_factory=dict[str, bool])
@@ -140,7 +142,7 @@ class Interface:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """The call of a reusable workflow: `uses`, `with` and `secrets`, as written. `secrets` None: all (inherit)."""
+    """An unevaluated call to a reusable workflow. `secrets` is None for `secrets: inherit`."""
 
     uses: str
     with_: Mapping[str, bool | float | str] = field(default_factory=dict[str, bool | float | str])
@@ -149,9 +151,10 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """`container` of a job or one of its `services`, as written; every text is a template.
+    """A job's `container` or one of its `services`. Every string is a template.
 
-    Where one expression stands for the whole, it is the `image`, and may come to a map with the other fields.
+    If the whole container is a single expression, that expression is stored in `image`, and it can evaluate to a
+    mapping with the other fields.
     """
 
     image: str
@@ -167,15 +170,18 @@ class Container:
 
 @dataclass(frozen=True, slots=True)
 class PlannedJob:
-    """One task: a job of the file, or one cell of its matrix.
+    """A task in a plan: a job, or one combination of a job's matrix.
 
-    `id` is unique in the plan: the job's key, for a cell followed by its values as in `test (3.12, linux)`.
-    `needs` are the ids of all tasks of the needed jobs, `needs_jobs` the keys of those jobs. `stage` counts from 0.
+    `id` is unique within the plan. It is the job's key, followed by any matrix values, as in `test (3.12, linux)`.
+    `needs` holds the ids of all tasks of the job's dependencies, and `needs_jobs` the keys of those jobs. `stage` is
+    zero-based.
 
-    A `deferred` job stands for all its cells, since its matrix, labels or limits depend on what its needs come to:
-    `expansion.expand_job` makes them once that is known. A job with a `call` has no steps but a workflow of its own.
+    A `deferred` job is a placeholder for all of its matrix jobs, because its matrix, labels or limits depend on the
+    results of its dependencies. `deferred_jobs.expand_job` expands it once they are available. A job with a `call` runs
+    a reusable workflow and has no steps.
 
-    Id, name, labels, `concurrency` and `environment` are evaluated; they are never templates, whatever they look like.
+    `id`, `name`, `labels`, `concurrency` and `environment` are already evaluated. They must never be treated as
+    templates, even if they contain `${{`.
     """
 
     id: str
@@ -205,8 +211,7 @@ class PlannedJob:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A whole run before it starts: jobs in an order in which needs come first. `run_name` is what the file calls this
-    one run, evaluated."""
+    """The plan of a run. Each job comes after its dependencies, and `run_name` is the evaluated `run-name`."""
 
     file: str
     name: str
@@ -224,14 +229,16 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Submission:
-    """The plan blob: everything that a worker must know of a run beside the source tree.
+    """The content of the plan blob: everything that a worker needs for a run, except for the source tree.
 
-    `git` has sha, ref, ref_name, ref_type, repository, actor as far as known, and within a called workflow `workflow`
-    and `workflow_ref` of the one that the run began with. `inputs` are typed as the workflow
-    declares them (booleans and numbers stay such). `files` has the text of the workflow itself under `plan.file`, and
-    of each reusable workflow that it calls, directly or not, under its `uses`. `variables` are the configuration
-    variables by environment, "" being for every job; `secrets` the same for secrets, sealed for the members.
-    `environments` has those that jobs cannot simply use: why not, or "" where an approval lets them.
+    - `git` holds sha, ref, ref_name, ref_type, repository and actor, where available. In a called workflow, it also
+      holds the `workflow` and `workflow_ref` of the top-level workflow.
+    - `inputs` have the types that the workflow declares, so they can be booleans and numbers.
+    - `files` holds the workflow's source under `plan.file`, and the source of each reusable workflow that it calls,
+      directly or indirectly, under its `uses`.
+    - `variables` holds the configuration variables by environment. The environment "" applies to all jobs.
+    - `secrets` has the same structure, sealed for the members.
+    - `environments` maps each restricted environment to the reason why it is denied, or to "" if it requires approval.
     """
 
     plan: Plan

@@ -1,4 +1,4 @@
-"""Reads the values of checked nodes. Their shape is known to be right, so nothing here reports problems."""
+"""Read values from validated YAML nodes. The nodes already match their shapes, so nothing here reports errors."""
 
 from collections.abc import Callable
 from collections.abc import Mapping as MappingOf
@@ -18,57 +18,57 @@ from coterie_protocols.workflow.model import Expr
 from coterie_protocols.workflow.yaml_nodes import Mapping, Node, Scalar, Sequence
 
 Readers = MappingOf[str, tuple[str, Callable[[Node], Any]]]
-"""For each key in the file the name in the model, and the function that reads the value."""
+"""A mapping from each YAML key to its field name in the model and the function that reads its value."""
 
 _NO_FIELDS: Final[dict[str, Node]] = {}
 
 
 def fields(node: Node | None) -> dict[str, Node]:
-    """The values of a map by their keys; none where there is no map."""
+    """Return the value nodes of a mapping by key, or an empty dict if the node is not a mapping."""
     if not isinstance(node, Mapping):
         return _NO_FIELDS
     return {to_text(entry.key.value): entry.value for entry in node.entries}
 
 
-def parts(found: MappingOf[str, Node], readers: Readers) -> dict[str, Any]:
-    """Turns a map into arguments for a class of the model; keys that it lacks keep the class's default."""
-    return {readers[key][0]: readers[key][1](node) for key, node in found.items() if key in readers}
+def parts(nodes: MappingOf[str, Node], readers: Readers) -> dict[str, Any]:
+    """Convert a mapping to keyword arguments for a model class. Missing keys are omitted, so that defaults apply."""
+    return {readers[key][0]: readers[key][1](node) for key, node in nodes.items() if key in readers}
 
 
 def template(node: Node) -> str:
-    """The text of a scalar, expressions and all."""
+    """Return a scalar as a string, with its expressions unevaluated."""
     assert isinstance(node, Scalar)
     return node.value if isinstance(node.value, str) else to_text(node.value)
 
 
 def optional(node: Node | None) -> str | None:
-    """A text with expressions, None where there is no node."""
+    """Return a scalar as a template, or None if there is no node."""
     return None if node is None else template(node)
 
 
 def literal(node: Node) -> str:
-    """The text of a scalar in which no expression may stand but a quoted text, as in `${{ 'a' }}`."""
+    """Return the string value of a scalar that can only contain constant expressions such as `${{ 'a' }}`."""
     text = template(node)
     return interpolate(text, {}) if OPEN in text else text
 
 
 def items(node: Node) -> tuple[Node, ...]:
-    """The items of a list, or the single one that stands in its place."""
+    """Return the items of a sequence. Any other node is treated as a sequence of one item."""
     return node.items if isinstance(node, Sequence) else (node,)
 
 
 def literals(node: Node) -> tuple[str, ...]:
-    """One text or a list of them."""
+    """Read a literal string or a list of them."""
     return tuple(literal(item) for item in items(node))
 
 
 def texts(node: Node) -> tuple[str, ...]:
-    """One text with expressions or a list of them."""
+    """Read a template or a list of them."""
     return tuple(template(item) for item in items(node))
 
 
 def templates(node: Node) -> dict[str, str]:
-    """A map of texts with expressions; one that an expression gives as a whole is a map that it is inserted into."""
+    """Read a mapping of templates. An expression that provides the whole mapping is stored under `${{ insert }}`."""
     if isinstance(node, Mapping):
         return {_key(entry.key): template(entry.value) for entry in node.entries}
     return {INSERT_KEY: template(node)}
@@ -80,21 +80,21 @@ def _key(node: Scalar) -> str:
 
 
 def has_expression(node: Node) -> bool:
-    """Tells whether there is an expression anywhere, so that the value is not final yet."""
+    """Return whether the node or any of its descendants contains an expression."""
     if isinstance(node, Scalar):
         return OPEN in node.text
-    below = node.items if isinstance(node, Sequence) else (part for entry in node.entries for part in entry)
-    return any(map(has_expression, below))
+    children = node.items if isinstance(node, Sequence) else (part for entry in node.entries for part in entry)
+    return any(map(has_expression, children))
 
 
 def flag(node: Node) -> bool | Expr:
-    """True, false, or an expression."""
+    """Read a boolean or an expression."""
     value = _value(node)
     return value if isinstance(value, bool | Expr) else False
 
 
 def number(node: Node) -> float | Expr | None:
-    """A number or an expression."""
+    """Read a number or an expression."""
     value = _value(node)
     return value if isinstance(value, float | int | Expr) else None
 
@@ -108,5 +108,5 @@ def _value(node: Node) -> bool | float | Expr | str | None:
 
 
 def condition(node: Node) -> str:
-    """The expression that an `if` stands for."""
+    """Return the expression source of an `if` value."""
     return condition_source(template(node))

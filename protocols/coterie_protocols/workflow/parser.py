@@ -1,4 +1,4 @@
-"""Reads a workflow file into its typed form, with its jobs and their containers."""
+"""Parse a workflow file, including its jobs and their containers, into the data model."""
 
 import re
 from collections.abc import Mapping
@@ -43,10 +43,13 @@ from coterie_protocols.workflow.yaml_reader import DEPTH_MAX, read_yaml_untruste
 from coterie_protocols.workflow.yaml_text import position_at
 
 NO_DEFAULTS: Final = Defaults()
-_NOT_UTF_8: Final = "The file is not in UTF-8, and this character is lost: save it as UTF-8"
+_NOT_UTF_8: Final = "the file is not valid UTF-8, so this character was lost; save the file as UTF-8"
 
 CONTAINERS_LABEL: Final = "containers"
-"""Jobs with a container, services or `docker://` steps add this label to `runs-on`. Peers with an engine offer it."""
+"""The label added to jobs that have a container, services or `docker://` steps.
+
+Peers with a container engine offer it.
+"""
 _CONTAINER_PARTS: Final[Readers] = {
     "image": ("image", template),
     "env": ("env", templates),
@@ -64,7 +67,7 @@ Fields = Mapping[str, Node]
 
 _DEFAULTS: Final[Readers] = {"shell": ("shell", template), "working-directory": ("working_directory", template)}
 _CALLED_ELSEWHERE: Final = re.compile(r"[.$]/(?!\.(?:github|gitea|forgejo)/workflows/[^/]+$)")
-"""A called workflow of the same repository that is in none of the folders for them."""
+"""Matches a local workflow reference that is outside the standard workflow directories."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +80,7 @@ class Need:
 
 @dataclass(frozen=True, slots=True)
 class JobFile:
-    """A job as written; `nodes` has the value of each of its keys, for what is evaluated later and for its place."""
+    """A parsed job. `nodes` holds the YAML node of each key, for later evaluation and for error positions."""
 
     key: str
     position: Position
@@ -99,7 +102,7 @@ class JobFile:
 
 @dataclass(frozen=True, slots=True)
 class WorkflowFile:
-    """A workflow as written, with the value of each of its keys; `inputs` are those of `workflow_dispatch`."""
+    """A parsed workflow. `nodes` holds the YAML node of each key, and `inputs` belong to `workflow_dispatch`."""
 
     nodes: Mapping[str, Node]
     triggers: tuple[Trigger, ...]
@@ -115,9 +118,9 @@ class WorkflowFile:
 def parse_workflow_untrusted(
     source: str | bytes, depth_max: int = DEPTH_MAX
 ) -> tuple[WorkflowFile | None, Diagnostics]:
-    """The file in its typed form, None where its form is wrong, and the diagnostics with all problems.
+    """Parse a workflow file. Return the workflow, or None if it does not match the schema, and its diagnostics.
 
-    Whatever the bytes, nothing is raised. The planner adds more problems to the diagnostics.
+    This function does not raise for any input. The planner later adds more problems to the diagnostics.
     """
     text = source if isinstance(source, str) else source.decode("utf-8", "replace")
     root, problems = read_yaml_untrusted(text, depth_max)
@@ -132,46 +135,48 @@ def parse_workflow_untrusted(
 
 
 def _workflow(diagnostics: Diagnostics, root: Node) -> WorkflowFile:
-    found = fields(root)
-    listening = read_triggers(diagnostics, found["on"])
+    nodes = fields(root)
+    trigger_config = read_triggers(diagnostics, nodes["on"])
     return WorkflowFile(
-        nodes=found,
-        triggers=listening.triggers,
-        inputs=listening.inputs,
-        interface=listening.interface,
-        jobs=read_jobs(diagnostics, found["jobs"]),
-        **parts(found, _WORKFLOW_PARTS),
+        nodes=nodes,
+        triggers=trigger_config.triggers,
+        inputs=trigger_config.inputs,
+        interface=trigger_config.interface,
+        jobs=read_jobs(diagnostics, nodes["jobs"]),
+        **parts(nodes, _WORKFLOW_PARTS),
     )
 
 
 def read_jobs(diagnostics: Diagnostics, node: Node) -> tuple[JobFile, ...]:
-    """The jobs in the order of the file."""
+    """Return the jobs in file order."""
     assert isinstance(node, MappingNode)
     return tuple(_job(diagnostics, entry) for entry in node.entries)
 
 
 def _job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
-    key, found = literal(entry.key), fields(entry.value)
+    key, nodes = literal(entry.key), fields(entry.value)
     problem = id_problem(key)
     if problem:
         diagnostics.error(entry.key, problem)
-    if "steps" not in found and "uses" not in found:
-        diagnostics.warning(entry.key, f"Job '{key}' has no steps")
-    if "strategy" in found:
-        _check_vectors(diagnostics, fields(found["strategy"]).get("matrix"))
-    _check_group(diagnostics, fields(found.get("runs-on")).get("group"))
-    made = parts(found, _JOB_PARTS)
-    if "container" in found:
-        made["container"] = read_container(diagnostics, found["container"])
-    if "services" in found:
-        made["services"] = read_services(diagnostics, found["services"])
-    if "steps" in found:
-        made["steps"] = read_steps(diagnostics, found["steps"])
-    if "uses" in found:
-        made["call"] = _call(found)
-        if _CALLED_ELSEWHERE.match(made["call"].uses):
-            diagnostics.warning(found["uses"], "GitHub refuses it: called workflows must lie in .github/workflows")
-    return JobFile(key=key, position=entry.key.position, nodes=found, **made)
+    if "steps" not in nodes and "uses" not in nodes:
+        diagnostics.warning(entry.key, f"job '{key}' has no steps")
+    if "strategy" in nodes:
+        _check_vectors(diagnostics, fields(nodes["strategy"]).get("matrix"))
+    _check_group(diagnostics, fields(nodes.get("runs-on")).get("group"))
+    arguments = parts(nodes, _JOB_PARTS)
+    if "container" in nodes:
+        arguments["container"] = read_container(diagnostics, nodes["container"])
+    if "services" in nodes:
+        arguments["services"] = read_services(diagnostics, nodes["services"])
+    if "steps" in nodes:
+        arguments["steps"] = read_steps(diagnostics, nodes["steps"])
+    if "uses" in nodes:
+        arguments["call"] = _call(nodes)
+        if _CALLED_ELSEWHERE.match(arguments["call"].uses):
+            diagnostics.warning(
+                nodes["uses"], "GitHub rejects this call: reusable workflows must be in .github/workflows"
+            )
+    return JobFile(key=key, position=entry.key.position, nodes=nodes, **arguments)
 
 
 def _check_vectors(diagnostics: Diagnostics, matrix: Node | None) -> None:
@@ -181,7 +186,7 @@ def _check_vectors(diagnostics: Diagnostics, matrix: Node | None) -> None:
 
 
 def _check_group(diagnostics: Diagnostics, node: Node | None) -> None:
-    """A runner group may be named with the kind of its owner before it."""
+    """Validate a runner group name, which can be prefixed with the type of its owner."""
     if node is None or OPEN in template(node):
         return
     group = template(node)
@@ -194,7 +199,7 @@ def _check_group(diagnostics: Diagnostics, node: Node | None) -> None:
 
 
 def read_defaults(node: Node) -> Defaults:
-    """`defaults` of a workflow or a job."""
+    """Read the `defaults` of a workflow or job."""
     return Defaults(**parts(fields(fields(node).get("run")), _DEFAULTS))
 
 
@@ -206,12 +211,12 @@ def _needs(node: Node) -> tuple[Need, ...]:
     return tuple(Need(literal(need), need.position) for need in items(node))
 
 
-def _call(found: Fields) -> Call:
-    secrets = found.get("secrets")
+def _call(nodes: Fields) -> Call:
+    secrets = nodes.get("secrets")
     inherits = isinstance(secrets, Scalar) and secrets.value == "inherit"
     return Call(
-        uses=literal(found["uses"]),
-        with_={name: _argument(node) for name, node in fields(found.get("with")).items()},
+        uses=literal(nodes["uses"]),
+        with_={name: _argument(node) for name, node in fields(nodes.get("with")).items()},
         secrets=None if inherits else templates(secrets) if secrets else {},
     )
 
@@ -222,23 +227,23 @@ def _argument(node: Node) -> bool | float | str:
 
 
 def read_container(diagnostics: Diagnostics, node: Node) -> Container | None:
-    """One container; none where its image is the empty text."""
+    """Read a container. Return None if it is specified as an empty string."""
     if not isinstance(node, MappingNode):
         return Container(template(node)) if template(node) else None
-    found = fields(node)
-    if "image" not in found and not has_expression(node):
+    nodes = fields(node)
+    if "image" not in nodes and not has_expression(node):
         diagnostics.error(node, "Container image cannot be empty")
-    credentials = parts(fields(found.get("credentials")), _CREDENTIALS)
-    given: dict[str, Any] = {"image": "", **parts(found, _CONTAINER_PARTS), **credentials}
-    return Container(**given)
+    credentials = parts(fields(nodes.get("credentials")), _CREDENTIALS)
+    arguments: dict[str, Any] = {"image": "", **parts(nodes, _CONTAINER_PARTS), **credentials}
+    return Container(**arguments)
 
 
 def read_services(diagnostics: Diagnostics, node: Node) -> dict[str, Container]:
-    """The services by name; all of them under `${{ insert }}` where one expression gives them."""
+    """Read the services by name. An expression that provides all services is stored under `${{ insert }}`."""
     if not isinstance(node, MappingNode):
         return {INSERT_KEY: Container(template(node))}
-    read = {name: read_container(diagnostics, below) for name, below in fields(node).items()}
-    return {name: container for name, container in read.items() if container is not None}
+    containers = {name: read_container(diagnostics, service_node) for name, service_node in fields(node).items()}
+    return {name: container for name, container in containers.items() if container is not None}
 
 
 _JOB_PARTS: Final[Readers] = {

@@ -1,4 +1,4 @@
-"""Plans a workflow file, from its text to the tasks of a run, and reports all problems at once."""
+"""Turn the source of a workflow file into the tasks of a run, reporting all problems at once."""
 
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -49,33 +49,39 @@ def plan_workflow(
     variables: Mapping[str, str] = _NO_TEXTS,
     require_inputs: bool = True,
 ) -> Plan:
-    """The plan of a run of the file.
+    """Plan a run of a workflow file.
 
-    `event` None takes workflow_dispatch where the workflow listens to it, else its first event. `github` is what is
-    known of that context, as `known_github` gives it. `files` are the texts of the reusable workflows that are called,
-    by the names that `called_workflows` gives; None leaves calls unchecked. `variables` are the `vars` context.
-    Without `require_inputs` missing inputs are taken as empty, to look at a plan.
-    Raises UnplannableWorkflow (an InvalidWorkflow) with every problem of the file, and UserError where the event or
-    the inputs are wrong.
+    - If `event` is None, use workflow_dispatch if the workflow has that trigger, or else its first event.
+    - `github` is the static part of that context, as returned by `build_static_github_context`.
+    - `files` holds the source of each called workflow, under the names that `find_called_workflows` returns. If it is
+      None, calls are not validated.
+    - `variables` is the `vars` context.
+    - If `require_inputs` is false, missing inputs are treated as empty, which is useful for previewing a plan.
+
+    Raise UnplannableWorkflow (an InvalidWorkflow) with all errors in the file, and UserError if the event or the inputs
+    are invalid.
     """
     with collection_paused():
         workflow, diagnostics, needs = read_workflow(file_name, text, files)
         event = event_of(file_name, workflow, event)
-        typed = _inputs(workflow, event, inputs, require_inputs)
+        typed_values = _inputs(workflow, event, inputs, require_inputs)
         payload = github.get("event")
-        told: dict[str, Json] = {"inputs": input_texts(typed), **(payload if isinstance(payload, dict) else {})}
-        known: dict[str, Json] = {
+        event_payload: dict[str, Json] = {
+            "inputs": input_texts(typed_values),
+            **(payload if isinstance(payload, dict) else {}),
+        }
+        contexts: dict[str, Json] = {
             "github": {
                 **FIRST_RUN,
                 "event_name": event,
                 "workflow": workflow.name or file_name,
                 **github,
-                "event": told,
+                "event": event_payload,
             },
-            "inputs": typed,
+            "inputs": typed_values,
             "vars": dict(variables),
         }
-        return plan_jobs(file_name, workflow, diagnostics, needs, known)
+        return plan_jobs(file_name, workflow, diagnostics, needs, contexts)
 
 
 def read_workflow(
@@ -86,9 +92,9 @@ def read_workflow(
     depth_max: int = DEPTH_MAX,
     calls_deep_max: int = CALLS_DEEP_MAX,
 ) -> tuple[WorkflowFile, Diagnostics, Needs]:
-    """Reads a file, and checks all that can be checked before a run. Also returns its diagnostics and needs.
+    """Parse a file and run all static checks. Return the workflow, its diagnostics and the needs of each job.
 
-    Raises UnplannableWorkflow.
+    Raise UnplannableWorkflow if the file has errors.
     """
     workflow, diagnostics = parse_workflow_untrusted(text, depth_max)
     if workflow is None:
@@ -101,7 +107,7 @@ def read_workflow(
 
 
 def triggers_in(file_name: str, text: str | bytes) -> tuple[Trigger, ...]:
-    """The events that a workflow listens to. Raises UnplannableWorkflow."""
+    """Return the triggers of a workflow. Raise UnplannableWorkflow if the file has errors."""
     with collection_paused():
         workflow, diagnostics, _ = read_workflow(file_name, text)
         check_filters(diagnostics, workflow.nodes["on"])
@@ -110,12 +116,12 @@ def triggers_in(file_name: str, text: str | bytes) -> tuple[Trigger, ...]:
 
 
 def plan_jobs(
-    file_name: str, workflow: WorkflowFile, diagnostics: Diagnostics, needs: Needs, known: Mapping[str, Json]
+    file_name: str, workflow: WorkflowFile, diagnostics: Diagnostics, needs: Needs, contexts: Mapping[str, Json]
 ) -> Plan:
-    """The plan of a workflow that has been read, where `known` are the contexts github, inputs and vars."""
+    """Plan a parsed workflow. `contexts` holds the github, inputs and vars contexts."""
     check_filters(diagnostics, workflow.nodes["on"])
-    jobs = _planned(diagnostics, workflow, needs, known)
-    concurrency, run_name = _of_the_run(diagnostics, workflow, known)
+    jobs = _planned(diagnostics, workflow, needs, contexts)
+    concurrency, run_name = _of_the_run(diagnostics, workflow, contexts)
     _stop_on_errors(file_name, diagnostics)
     return Plan(
         file=file_name,
@@ -139,91 +145,99 @@ def _stop_on_errors(file_name: str, diagnostics: Diagnostics) -> None:
 
 
 def usual_event(events: Sequence[str], has_inputs: bool) -> str:
-    """The event of a run for which nobody names one: that which takes the inputs, else the first of USUAL_EVENTS that a
-    workflow listens to, else its own first. `events` has one at least."""
+    """Choose the event for a run that does not specify one. `events` must not be empty.
+
+    Prefer workflow_dispatch if there are inputs, then the first of DEFAULT_EVENTS that is in `events`, and then the
+    workflow's first event.
+    """
     if has_inputs and DISPATCH in events:
         return DISPATCH
     return next((event for event in USUAL_EVENTS if event in events), events[0])
 
 
 def event_of(file_name: str, workflow: WorkflowFile, event: str | None) -> str:
-    """The event of a run: the given one, else workflow_dispatch, else the first. Raises UserError if none is heard."""
+    """Return `event`, or if it is None, workflow_dispatch or else the workflow's first event.
+
+    Raise UserError if the workflow has no trigger for the event.
+    """
     events = [trigger.event for trigger in workflow.triggers]
     if event in events:
         return event
     if not events:
-        raise UserError(f"{file_name} listens to no event")
+        raise UserError(f"{file_name} has no triggers")
     if event is None:
         return DISPATCH if DISPATCH in events else events[0]
-    hint = f"Submit it with --event {events[0]}, or add '{event}' to its 'on'"
-    raise UserError(f"{file_name} does not listen to {event}; it listens to {', '.join(events)}", hint)
+    hint = f"submit it with --event {events[0]}, or add '{event}' to its 'on' section"
+    raise UserError(f"{file_name} is not triggered by {event}; its triggers are {', '.join(events)}", hint)
 
 
-def _inputs(workflow: WorkflowFile, event: str, given: Mapping[str, str], require: bool) -> dict[str, Json]:
+def _inputs(workflow: WorkflowFile, event: str, supplied: Mapping[str, str], require: bool) -> dict[str, Json]:
     if event == DISPATCH:
-        return typed_inputs(workflow.inputs, given, require=require)
-    if given:
-        raise UserError(f"The event {event} takes no inputs", f"Inputs belong to {DISPATCH}")
+        return typed_inputs(workflow.inputs, supplied, require=require)
+    if supplied:
+        raise UserError(f"the event {event} does not accept inputs", f"only {DISPATCH} accepts inputs")
     return {}
 
 
 def _needs(diagnostics: Diagnostics, workflow: WorkflowFile) -> Needs:
-    """The needs of every job, by the keys as the file spells them. Reports unknown jobs and cycles."""
+    """Return the dependencies of each job, using the keys as declared in the file. Report unknown jobs and cycles."""
     keys = {fold(job.key): job.key for job in workflow.jobs}
-    found: dict[str, tuple[str, ...]] = {}
+    needs: dict[str, tuple[str, ...]] = {}
     for job in workflow.jobs:
-        known: dict[str, None] = {}
+        dependencies: dict[str, None] = {}
         for need in job.needs:
             key = keys.get(fold(need.job))
             if key is None:
                 diagnostics.error(need.position, f"Job '{job.key}' depends on unknown job '{need.job}'.")
             else:
-                known[key] = None
-        found[job.key] = tuple(known)
+                dependencies[key] = None
+        needs[job.key] = tuple(dependencies)
     if all(job.needs for job in workflow.jobs):
         diagnostics.error(workflow.nodes["jobs"], "The workflow must contain at least one job with no dependencies.")
-    _check_cycles(diagnostics, workflow.jobs, found)
-    return found
+    _check_cycles(diagnostics, workflow.jobs, needs)
+    return needs
 
 
 def _check_cycles(diagnostics: Diagnostics, jobs: tuple[JobFile, ...], needs: Needs) -> None:
-    _, stuck = stages(needs)
-    files = {job.key: job for job in jobs}
-    for cycle in cycles(needs, stuck):
-        for waiting, needed in pairwise(cycle):
-            position = next(need.position for need in files[waiting].needs if fold(need.job) == fold(needed))
+    _, blocked = stages(needs)
+    jobs_by_key = {job.key: job for job in jobs}
+    for cycle in cycles(needs, blocked):
+        for dependent, dependency in pairwise(cycle):
+            position = next(
+                need.position for need in jobs_by_key[dependent].needs if fold(need.job) == fold(dependency)
+            )
             diagnostics.error(
                 position,
-                f"Job '{waiting}' depends on job '{needed}' which creates a cycle in the dependency graph. "
+                f"Job '{dependent}' depends on job '{dependency}' which creates a cycle in the dependency graph. "
                 f"({' -> '.join(cycle)})",
             )
 
 
 def _planned(
-    diagnostics: Diagnostics, workflow: WorkflowFile, needs: Needs, known: Mapping[str, Json]
+    diagnostics: Diagnostics, workflow: WorkflowFile, needs: Needs, contexts: Mapping[str, Json]
 ) -> tuple[PlannedJob, ...]:
-    """All tasks in an order in which needs come first, each with the ids of the tasks that it waits for."""
+    """Return all tasks in dependency order, each with the ids of the tasks that it waits for."""
     stage, _ = stages(needs)
     ids: dict[str, tuple[str, ...]] = {}
-    planned: list[PlannedJob] = []
+    tasks: list[PlannedJob] = []
     for job in sorted(workflow.jobs, key=lambda job: stage[job.key]):
-        waits = tuple(task for needed in needs[job.key] for task in ids[needed])
-        cells = plan_cells(diagnostics, job, Dependencies(waits, needs[job.key], stage[job.key]), known)
-        ids[job.key] = tuple(cell.id for cell in cells)
-        planned.extend(cells)
-        if len(planned) > JOBS_MAX:
+        needed_ids = tuple(task for needed in needs[job.key] for task in ids[needed])
+        matrix_jobs = plan_cells(diagnostics, job, Dependencies(needed_ids, needs[job.key], stage[job.key]), contexts)
+        ids[job.key] = tuple(matrix_job.id for matrix_job in matrix_jobs)
+        tasks.extend(matrix_jobs)
+        if len(tasks) > JOBS_MAX:
             diagnostics.error(
-                job.position, f"The run has more than {JOBS_MAX} jobs with all matrices. Split the workflow."
+                job.position, f"the run has more than {JOBS_MAX} jobs after matrix expansion; split the workflow"
             )
             break
-    return tuple(planned)
+    return tuple(tasks)
 
 
 def _of_the_run(
-    diagnostics: Diagnostics, workflow: WorkflowFile, known: Mapping[str, Json]
+    diagnostics: Diagnostics, workflow: WorkflowFile, contexts: Mapping[str, Json]
 ) -> tuple[Concurrency | None, str | None]:
-    """The concurrency group of the whole run, and the name of the run."""
-    static, nodes = StaticValues(diagnostics, availability.RUN, known), workflow.nodes
+    """Evaluate the workflow-level `concurrency` and `run-name`."""
+    static, nodes = StaticValues(diagnostics, availability.RUN, contexts), workflow.nodes
     group, name = None, workflow.run_name
     try:
         if "concurrency" in nodes:
@@ -236,52 +250,54 @@ def _of_the_run(
 
 
 def stages(needs: Mapping[str, Sequence[str]]) -> tuple[dict[str, int], tuple[str, ...]]:
-    """The stage of every job that can run, and the jobs that cannot because they wait for a cycle.
+    """Return the stage of each runnable job, and the jobs that are blocked by a dependency cycle.
 
-    `needs` maps every job to the jobs it needs, all of them keys. A job's stage is the length of the longest chain
-    of needs before it. Source: A. B. Kahn, "Topological sorting of large networks", 1962; O(jobs + needs).
+    `needs` maps each job to its dependencies, all of which must also be keys. A job's stage is the length of the
+    longest dependency chain that leads to it. Runs in O(jobs + needs).
+
+    Source: A. B. Kahn, "Topological sorting of large networks", 1962.
     """
-    waiting = {job: len(needed) for job, needed in needs.items()}
+    unmet_count = {job: len(needed) for job, needed in needs.items()}
     dependents: dict[str, list[str]] = {job: [] for job in needs}
     for job, needed in needs.items():
-        for one in needed:
-            dependents[one].append(job)
-    stage = {job: 0 for job, count in waiting.items() if count == 0}
+        for dependency in needed:
+            dependents[dependency].append(job)
+    stage = {job: 0 for job, count in unmet_count.items() if count == 0}
     ready = deque(stage)
     while ready:
-        done = ready.popleft()
-        for job in dependents[done]:
-            waiting[job] -= 1
-            stage[job] = max(stage.get(job, 0), stage[done] + 1)
-            if waiting[job] == 0:
+        current = ready.popleft()
+        for job in dependents[current]:
+            unmet_count[job] -= 1
+            stage[job] = max(stage.get(job, 0), stage[current] + 1)
+            if unmet_count[job] == 0:
                 ready.append(job)
-    stuck = tuple(job for job, count in waiting.items() if count)
-    return {job: stage[job] for job in needs if not waiting[job]}, stuck
+    blocked = tuple(job for job, count in unmet_count.items() if count)
+    return {job: stage[job] for job in needs if not unmet_count[job]}, blocked
 
 
-def cycles(needs: Mapping[str, Sequence[str]], stuck: Sequence[str]) -> tuple[tuple[str, ...], ...]:
-    """The cycles that hold `stuck` jobs up, each as `(a, b, c, a)` from the job that comes first in the file.
+def cycles(needs: Mapping[str, Sequence[str]], blocked: Sequence[str]) -> tuple[tuple[str, ...], ...]:
+    """Return the cycles that block the `blocked` jobs, each as `(a, b, c, a)`, starting at its first job in the file.
 
-    Every stuck job is on a cycle or waits for one; of cycles that share a job only one is told.
+    Every blocked job is part of a cycle or depends on one. If several cycles share a job, only one is returned.
     """
-    among = set(stuck)
+    blocked_set = set(blocked)
     seen: set[str] = set()
-    found: list[tuple[str, ...]] = []
-    for start in stuck:
+    job_cycles: list[tuple[str, ...]] = []
+    for start in blocked:
         path: list[str] = []
-        places: dict[str, int] = {}
+        path_index: dict[str, int] = {}
         job = start
-        while job not in seen and job not in places:
-            places[job] = len(path)
+        while job not in seen and job not in path_index:
+            path_index[job] = len(path)
             path.append(job)
-            job = next(one for one in needs[job] if one in among)
+            job = next(dependency for dependency in needs[job] if dependency in blocked_set)
         seen.update(path)
-        if job in places:
-            found.append(_from_first(path[places[job] :], stuck))
-    return tuple(found)
+        if job in path_index:
+            job_cycles.append(_from_first(path[path_index[job] :], blocked))
+    return tuple(job_cycles)
 
 
 def _from_first(cycle: list[str], order: Sequence[str]) -> tuple[str, ...]:
-    rank = {job: place for place, job in enumerate(order)}
-    first = min(range(len(cycle)), key=lambda place: rank[cycle[place]])
+    rank = {job: index for index, job in enumerate(order)}
+    first = min(range(len(cycle)), key=lambda index: rank[cycle[index]])
     return (*cycle[first:], *cycle[:first], cycle[first])

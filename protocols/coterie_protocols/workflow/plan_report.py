@@ -1,4 +1,4 @@
-"""Writes a plan as JSON for people and scripts: `coterie workflow plan --json`."""
+"""Format a plan as the JSON output of `coterie workflow plan --json`."""
 
 from typing import Final
 
@@ -8,7 +8,7 @@ PLAN_SCHEMA: Final = "coterie.plan/1"
 
 
 def plan_to_json(plan: Plan) -> dict[str, Json]:
-    """The plan with its stages; the keys are stable and documented by `PLAN_SCHEMA`."""
+    """Return the plan and its stages as JSON. The keys are stable and versioned by `PLAN_SCHEMA`."""
     count = 1 + max((job.stage for job in plan.jobs), default=-1)
     stages: list[list[Json]] = [[] for _ in range(count)]
     for job in plan.jobs:

@@ -1,5 +1,6 @@
-"""Tells of a pull request what git knows, where nobody gives the payload of one: the current branch is to be merged
-into the default branch.
+"""Generate a pull request payload from git metadata when the user does not supply a complete one.
+
+The generated pull request merges the current branch into the default branch.
 
 Source: docs.github.com, "Webhook events and payloads", pull_request.
 """
@@ -14,25 +15,28 @@ from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, text_at
 
 EVENTS: Final = frozenset({*DEFAULT_TYPES, "pull_request_review", "pull_request_review_comment"})
 MADE_UP_MIN: Final = 1_000_000_000
-"""Repositories have fewer pull requests: what a workflow writes under a made-up number must not reach anybody's."""
+"""The lowest generated pull request number.
+
+No repository has this many pull requests, so a workflow that uses the number cannot modify a real one.
+"""
 _MADE_UP: Final = 1_000_000_000
 _NUMBER_CHARS: Final = 12
 
 
 def pull_request_payload(
-    event: str, given: Mapping[str, Json], git: Mapping[str, str], triggers: Iterable[Trigger] = ()
+    event: str, overrides: Mapping[str, Json], git: Mapping[str, str], triggers: Iterable[Trigger] = ()
 ) -> dict[str, Json]:
-    """The payload with all that `git`, the facts of a source tree, tell of the pull request. What is given counts more;
-    other events, and trees that are no repository, have the payload that is given.
+    """Build a pull request payload from the source tree's git metadata. Values in `overrides` take precedence.
 
-    The action is one that starts a workflow with these triggers.
+    The `action` is chosen to match the workflow's triggers. For other events, and for source trees that are not git
+    repositories, return a copy of `overrides`.
     """
     if event not in EVENTS or not git.get("sha"):
-        return dict(given)
-    name = text_at(given, "repository", "full_name") or git.get("repository", "")
-    repository, number = repository_of({**git, "repository": name}), _number(given, git)
+        return dict(overrides)
+    name = text_at(overrides, "repository", "full_name") or git.get("repository", "")
+    repository, number = repository_of({**git, "repository": name}), _number(overrides, git)
     branch, base = git.get("ref_name", "") or "HEAD", git.get("default_branch", "") or git.get("ref_name", "")
-    request: dict[str, Json] = {
+    pull_request: dict[str, Json] = {
         "number": number,
         "state": "open",
         "title": git.get("title", "") or branch,
@@ -47,15 +51,15 @@ def pull_request_payload(
         "base": _side(base, git.get("base_sha", ""), repository),
     }
     types = next((trigger.types for trigger in triggers if trigger.event == event and trigger.types), ("opened",))
-    return _filled({"action": types[0], "number": number, "pull_request": request}, given)
+    return _filled({"action": types[0], "number": number, "pull_request": pull_request}, overrides)
 
 
-def _number(given: Mapping[str, Json], git: Mapping[str, str]) -> int:
-    """The given one; else one that stays the same for a branch, since caches belong to a pull request."""
-    request = given.get("pull_request")
-    told = given.get("number") or (request.get("number") if isinstance(request, dict) else None)
-    if isinstance(told, int):
-        return told
+def _number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int:
+    """Return the supplied number, or else one that is stable per branch, since caches are scoped by pull request."""
+    pull_request = overrides.get("pull_request")
+    number = overrides.get("number") or (pull_request.get("number") if isinstance(pull_request, dict) else None)
+    if isinstance(number, int):
+        return number
     digest = hashlib.sha256(git.get("ref", "").encode()).hexdigest()
     return MADE_UP_MIN + int(digest[:_NUMBER_CHARS], 16) % _MADE_UP
 
@@ -65,11 +69,11 @@ def _side(ref: str, sha: str, repository: Mapping[str, Json]) -> dict[str, Json]
     return {"label": f"{owner}:{ref}", "ref": ref, "sha": sha, "user": person(owner), "repo": dict(repository)}
 
 
-def _filled(known: Mapping[str, Json], given: Mapping[str, Json]) -> dict[str, Json]:
-    """Puts what is given in the place of what is known, as deep as both are mappings."""
-    filled = {**known, **given}
-    for name, value in given.items():
-        under = known.get(name)
-        if isinstance(under, dict) and isinstance(value, dict):
-            filled[name] = _filled(under, value)
-    return filled
+def _filled(defaults: Mapping[str, Json], overrides: Mapping[str, Json]) -> dict[str, Json]:
+    """Merge `overrides` into `defaults`, recursing where both values are mappings."""
+    merged = {**defaults, **overrides}
+    for name, value in overrides.items():
+        default = defaults.get(name)
+        if isinstance(default, dict) and isinstance(value, dict):
+            merged[name] = _filled(default, value)
+    return merged

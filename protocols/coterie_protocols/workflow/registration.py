@@ -1,4 +1,4 @@
-"""Reads and writes the blob of a registered workflow, which has all that any peer needs to start a run of it."""
+"""Encode and decode the blob of a registered workflow, which contains everything that a peer needs to start a run."""
 
 import json
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ from coterie_protocols.workflow.environments import EnvironmentRules, Rules, rul
 
 FORMAT: Final = "coterie.registration/1"
 WITH_RULES: Final = "coterie.registration/2"
-"""Has the rules of environments as well. Peers that do not know them must not start its runs."""
+"""The format that adds environment rules. Peers that do not support the rules must not start these runs."""
 REGISTRATION_BYTES_MAX: Final = 16 * 1024 * 1024
 FILES_MAX: Final = 1_000
 TEXT_CHARS_MAX: Final = 1024 * 1024
@@ -26,10 +26,11 @@ PRIORITY_MAX: Final = 1_000.0
 
 @dataclass(frozen=True, slots=True)
 class RegisteredWorkflow:
-    """A workflow that was registered, with its values.
+    """A registered workflow with its secrets and variables.
 
-    `files`, `variables` and `secrets` are those of `model.Submission`, `git` what was known of the source tree, and
-    `inputs` are for runs by `workflow_dispatch`. `environments` has the rules of those that its jobs may use.
+    `files`, `variables` and `secrets` have the same meaning as in `model.Submission`. `git` is the metadata of the
+    source tree, and `inputs` apply to `workflow_dispatch` runs. `environments` holds the rules of the environments that
+    its jobs can use.
     """
 
     file: str
@@ -47,7 +48,10 @@ class RegisteredWorkflow:
 
 
 def registration_to_bytes(workflow: RegisteredWorkflow) -> bytes:
-    """Canonical JSON: keys sorted, no blanks, UTF-8. Raises UserError where it is too large or no text."""
+    """Encode a registration as canonical JSON: compact UTF-8 with sorted keys.
+
+    Raise UserError if it is too large or contains invalid Unicode.
+    """
     value = {
         "format": WITH_RULES if workflow.environments else FORMAT,
         "file": workflow.file,
@@ -66,37 +70,40 @@ def registration_to_bytes(workflow: RegisteredWorkflow) -> bytes:
     try:
         data = json.dumps(value, sort_keys=True, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
     except ValueError:
-        raise UserError(f"{workflow.file}: holds what is no Unicode text", "save the file as UTF-8") from None
+        raise UserError(f"{workflow.file}: contains invalid Unicode", "save the file as UTF-8") from None
     if len(data) > REGISTRATION_BYTES_MAX:
-        message = f"{workflow.file}: takes {len(data)} bytes with all that it calls; {REGISTRATION_BYTES_MAX} may be"
-        raise UserError(message, "move long scripts into files of the source tree")
+        message = (
+            f"{workflow.file}: the registration is {len(data)} bytes, including called workflows; the limit is "
+            f"{REGISTRATION_BYTES_MAX}"
+        )
+        raise UserError(message, "move long scripts into files in the source tree")
     return data
 
 
 def decode_registration_untrusted(data: bytes) -> RegisteredWorkflow:
-    """Decodes the workflow in a blob. Raises BadMessage, and nothing else, whatever the bytes."""
+    """Decode a registration. Invalid data raises BadMessage and never any other exception."""
     if len(data) > REGISTRATION_BYTES_MAX:
         raise BadMessage(f"registration: {len(data)} bytes; the limit is {REGISTRATION_BYTES_MAX}")
     try:
         value: object = json.loads(data.decode())
     except (ValueError, RecursionError) as error:
-        raise BadMessage(f"registration: not JSON: {str(error)[:120]}") from None
-    f = Fields(value, "registration")
-    if f.raw("format") not in (FORMAT, WITH_RULES):
-        raise BadMessage(f"registration: not of the format {FORMAT}")
+        raise BadMessage(f"registration: invalid JSON: {str(error)[:120]}") from None
+    fields = Fields(value, "registration")
+    if fields.raw("format") not in (FORMAT, WITH_RULES):
+        raise BadMessage(f"registration: unsupported format; expected {FORMAT}")
     return RegisteredWorkflow(
-        file=f.text("file", TEXT_CHARS_MAX),
-        text=f.text("text", TEXT_CHARS_MAX),
-        git=f.text_map("git", FACTS_MAX, TEXT_CHARS_MAX),
-        inputs=f.text_map("inputs", INPUTS_MAX, TEXT_CHARS_MAX),
-        files=f.text_map("files", FILES_MAX, TEXT_CHARS_MAX),
-        variables=f.mapping("variables", ENVIRONMENTS_MAX, _variables),
-        secrets=f.text("secrets", SECRETS_CHARS_MAX),
-        priority=f.number("priority", 0.0, PRIORITY_MAX),
-        placement=cast(Placement, f.choice("placement", PLACEMENTS)),
-        care=cast(Care, f.choice("care", CARES)),
-        retries=f.integer("retries", 0, RETRIES_MAX),
-        environments=f.mapping("environments", ENVIRONMENTS_MAX, rules_untrusted),
+        file=fields.text("file", TEXT_CHARS_MAX),
+        text=fields.text("text", TEXT_CHARS_MAX),
+        git=fields.text_map("git", FACTS_MAX, TEXT_CHARS_MAX),
+        inputs=fields.text_map("inputs", INPUTS_MAX, TEXT_CHARS_MAX),
+        files=fields.text_map("files", FILES_MAX, TEXT_CHARS_MAX),
+        variables=fields.mapping("variables", ENVIRONMENTS_MAX, _variables),
+        secrets=fields.text("secrets", SECRETS_CHARS_MAX),
+        priority=fields.number("priority", 0.0, PRIORITY_MAX),
+        placement=cast(Placement, fields.choice("placement", PLACEMENTS)),
+        care=cast(Care, fields.choice("care", CARES)),
+        retries=fields.integer("retries", 0, RETRIES_MAX),
+        environments=fields.mapping("environments", ENVIRONMENTS_MAX, rules_untrusted),
     )
 
 

@@ -1,6 +1,7 @@
-"""Finds `${{ }}` in `run:` by which whoever names a branch or writes a title or a comment can run commands in the job.
+"""Detect script injection: `${{ }}` expressions in `run:` that expand to attacker-controlled text.
 
-Such text becomes part of the script before the shell reads it. Source: GitHub's documentation, "Script injections".
+Expressions are substituted before the shell parses the script, so anyone who can name a branch or write a title or
+comment could run commands in the job. Source: GitHub's documentation, "Script injections".
 """
 
 from collections.abc import Iterator
@@ -15,29 +16,29 @@ from coterie_protocols.workflow.model import Plan, Problem, Step
 _TEXTS_OF_OTHERS: Final = frozenset(
     {"body", "default_branch", "email", "head_ref", "label", "message", "name", "page_name", "ref", "title"}
 )
-"""The properties of `github.event` whose text others choose."""
+"""The properties of `github.event` that can contain untrusted input."""
 _BRANCHES: Final = frozenset({"github.head_ref", "github.ref_name"})
 
 
 def script_injections(plan: Plan) -> tuple[Problem, ...]:
-    """A warning for each such expression, once for all cells of a matrix."""
+    """Return a warning for each untrusted expression in a script. Matrix jobs share one warning."""
     steps = {step.position: step for job in plan.jobs for step in job.steps if step.run is not None}
     return tuple(_warning(step, path) for _, step in sorted(steps.items()) for path in _open_paths(step.run or ""))
 
 
 def _warning(step: Step, path: str) -> Problem:
     variable = path.rsplit(".", 1)[-1].upper()
-    remedy = f'pass it by `env: {{{variable}: ${{{{ {path} }}}}}}` and write "${variable}"'
-    message = f"others choose the text of {path}, which becomes part of this script: {remedy}"
+    advice = f'pass it through `env: {{{variable}: ${{{{ {path} }}}}}}` and use "${variable}"'
+    message = f"{path} is untrusted input and can inject commands into this script: {advice}"
     return Problem(message, step.position, "warning")
 
 
 def _open_paths(script: str) -> Iterator[str]:
-    """The properties in a script whose text others choose, in order."""
+    """Yield the distinct untrusted property paths that a script uses."""
     try:
         trees = [parse_expression(part.text).tree for part in parts_of(script) if part.is_expression]
     except ExpressionError:
-        return  # it can never be evaluated
+        return  # an invalid expression is never evaluated
     paths = [path for tree in trees for node in walk(tree) if (path := _path_of(node))]
     yield from (path for path in dict.fromkeys(paths) if _is_open(path.lower()))
 
@@ -48,14 +49,17 @@ def _is_open(path: str) -> bool:
 
 
 def _path_of(node: Node) -> str:
-    """`github.event.issue.title` for the node that reads it; "" where it is no plain path."""
+    """Return the property path that a node reads, such as `github.event.issue.title`.
+
+    Return an empty string if the node is not a simple path.
+    """
     match node:
         case Context(name):
             return name
         case Index(target, Constant(str(key))) if path := _path_of(target):
             return f"{path}.{key}"
-        case Index(target, Constant(float(place))) if path := _path_of(target):
-            return f"{path}[{place:g}]"
+        case Index(target, Constant(float(index))) if path := _path_of(target):
+            return f"{path}[{index:g}]"
         case Filter(target) if path := _path_of(target):
             return f"{path}.*"
         case _:

@@ -1,8 +1,9 @@
-"""Seals the secrets of a run for each peer that may run it, so that no other can read them.
+"""Seal (encrypt) the secrets of a run so that only the peers that may run it can read them.
 
-The values are encrypted once under a key made for them alone, and that key is sealed for every recipient. A recipient's
-key is its peer key, converted from Ed25519 to Curve25519. Both boxes are libsodium's: `crypto_secretbox` (XSalsa20 and
-Poly1305) and `crypto_box_seal`. SPEC.md section 11 has the format; vectors: `vectors/sealed.json`.
+The secrets are encrypted once with a single-use key, and that key is sealed for each recipient. A recipient's public
+key is its peer key, converted from Ed25519 to Curve25519. Both constructions come from libsodium: `crypto_secretbox`
+(XSalsa20 and Poly1305) and `crypto_box_seal`. SPEC.md section 11 defines the format, and `vectors/sealed.json` has test
+vectors.
 """
 
 import json
@@ -20,7 +21,7 @@ from coterie_protocols.fields import Fields
 from coterie_protocols.identity import PeerId, SigningKey, encryption_key_of
 
 Scoped = Mapping[str, Mapping[str, str]]
-"""Values by name, by environment; the environment "" is every job's."""
+"""Values by environment and then by name. The environment "" applies to all jobs."""
 
 RANDOM_BYTES: Final = 32 + 24 + 32
 SEALED_CHARS_MAX: Final = 8 * 1024 * 1024
@@ -31,50 +32,56 @@ RECIPIENTS_MAX: Final = 16_384
 
 
 class NotSealedForUs(UserError):
-    """The secrets of the run are not sealed for this peer: it joined later, or may not work."""
+    """The run's secrets are not sealed for this peer, because it joined later or is not allowed to run jobs."""
 
     code = "not-a-recipient"
 
 
 def seal(values: Scoped, submitter: PeerId, recipients: Collection[PeerId], random: bytes) -> str:
-    """`values` as text that only `recipients` can open. `random` is RANDOM_BYTES of it, never used for anything else.
+    """Encrypt `values` so that only `recipients` can decrypt them. Raise UserError if the result is too large.
 
-    The submitter is sealed in with them, so that nobody can take the text into a run of its own. Raises UserError.
+    `random` must be RANDOM_BYTES random bytes that are never used for anything else. The plaintext includes the
+    submitter, so that another peer cannot reuse the sealed secrets in a different run.
     """
     if len(random) != RANDOM_BYTES:
-        raise ValueError(f"sealing takes {RANDOM_BYTES} random bytes")
+        raise ValueError(f"sealing requires {RANDOM_BYTES} random bytes")
     key, nonce, ephemeral = random[:32], random[32:56], PrivateKey(random[56:])
-    plain = _canonical({"by": submitter, "values": {scope: dict(inner) for scope, inner in values.items()}})
-    plain += b" " * (-len(plain) % PADDED_TO_BYTES)  # the length of a short secret is told to nobody
+    plaintext = _canonical({"by": submitter, "values": {scope: dict(entries) for scope, entries in values.items()}})
+    plaintext += b" " * (-len(plaintext) % PADDED_TO_BYTES)  # padding hides the length of short secrets
     keys = {peer: _text(_seal_key(key, peer, ephemeral)) for peer in sorted(recipients)}
-    sealed = _canonical({"box": _text(SecretBox(key).encrypt(plain, nonce)), "keys": keys}).decode()
+    sealed = _canonical({"box": _text(SecretBox(key).encrypt(plaintext, nonce)), "keys": keys}).decode()
     if len(sealed) > SEALED_CHARS_MAX:
-        message = f"the secrets of the run take {len(sealed)} characters when sealed; the limit is {SEALED_CHARS_MAX}"
-        raise UserError(message, "name fewer of them in the workflow, or keep large files elsewhere")
+        message = f"the run's sealed secrets are {len(sealed)} characters long; the limit is {SEALED_CHARS_MAX}"
+        raise UserError(message, "use fewer secrets in the workflow, or store large files elsewhere")
     return sealed
 
 
 def open_sealed_untrusted(sealed: str, submitter: PeerId, key: SigningKey) -> Scoped:
-    """The values that `submitter` sealed for the holder of `key`. Raises BadMessage, NotSealedForUs."""
+    """Decrypt the values that `submitter` sealed for the owner of `key`.
+
+    Raise NotARecipient if they were sealed only for other peers, and BadMessage if they are invalid.
+    """
     if len(sealed) > SEALED_CHARS_MAX:
-        raise BadMessage(f"sealed: more than {SEALED_CHARS_MAX} characters")
-    f = Fields(_object(sealed), "sealed")
-    own = f.text_map("keys", RECIPIENTS_MAX, 256).get(key.peer_id)
-    if own is None:
-        raise NotSealedForUs("the secrets of this run were sealed for other peers", "one of them will run it")
+        raise BadMessage(f"sealed secrets: longer than {SEALED_CHARS_MAX} characters")
+    fields = Fields(_object(sealed), "sealed")
+    sealed_key = fields.text_map("keys", RECIPIENTS_MAX, 256).get(key.peer_id)
+    if sealed_key is None:
+        raise NotSealedForUs(
+            "the secrets of this run were sealed for other peers", "one of those peers will execute the run"
+        )
     try:
-        content_key = SealedBox(key.decryption_key()).decrypt(_bytes(own))
-        plain = SecretBox(content_key).decrypt(_bytes(f.text("box", SEALED_CHARS_MAX)))
+        content_key = SealedBox(key.decryption_key()).decrypt(_bytes(sealed_key))
+        plaintext = SecretBox(content_key).decrypt(_bytes(fields.text("box", SEALED_CHARS_MAX)))
     except (CryptoError, ValueError, TypeError):
-        raise BadMessage("sealed: does not open") from None
-    f = Fields(_object(plain), "secrets")
-    if f.text("by") != submitter:
-        raise BadMessage("sealed: by another peer than the one that submitted the run")
-    return f.mapping("values", SCOPES_MAX, _values)
+        raise BadMessage("sealed secrets: decryption failed") from None
+    fields = Fields(_object(plaintext), "secrets")
+    if fields.text("by") != submitter:
+        raise BadMessage("sealed secrets: not sealed by the peer that submitted the run")
+    return fields.mapping("values", SCOPES_MAX, _values)
 
 
 def recipients_untrusted(sealed: str) -> frozenset[str]:
-    """The peers for which it was sealed. Raises BadMessage."""
+    """Return the ids of the peers for which the secrets were sealed. Raise BadMessage if the data is invalid."""
     return frozenset(Fields(_object(sealed), "sealed").text_map("keys", RECIPIENTS_MAX, 256))
 
 
@@ -83,11 +90,11 @@ def _values(value: object) -> Mapping[str, str]:
 
 
 def _seal_key(key: bytes, peer: PeerId, ephemeral: PrivateKey) -> bytes:
-    """Seals as `crypto_box_seal` does, but with an ephemeral key that is given."""
-    theirs = encryption_key_of(peer)
-    public = bytes(ephemeral.public_key)
-    nonce = blake2b(public + bytes(theirs), digest_size=Box.NONCE_SIZE).digest()
-    return public + Box(ephemeral, theirs).encrypt(key, nonce).ciphertext
+    """Seal a key like `crypto_box_seal`, but with an ephemeral key that the caller supplies."""
+    recipient_key = encryption_key_of(peer)
+    ephemeral_public = bytes(ephemeral.public_key)
+    nonce = blake2b(ephemeral_public + bytes(recipient_key), digest_size=Box.NONCE_SIZE).digest()
+    return ephemeral_public + Box(ephemeral, recipient_key).encrypt(key, nonce).ciphertext
 
 
 def _canonical(value: object) -> bytes:
@@ -98,7 +105,7 @@ def _object(text: str | bytes) -> object:
     try:
         value: object = json.loads(text)
     except (ValueError, RecursionError):
-        raise BadMessage("sealed: not JSON") from None
+        raise BadMessage("sealed secrets: invalid JSON") from None
     return value
 
 

@@ -1,4 +1,4 @@
-"""The schema types with which `file_shapes.py` describes a workflow file."""
+"""The schema building blocks that `file_shapes.py` uses to describe a workflow file."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -9,17 +9,19 @@ from coterie_protocols.workflow.availability import ExpressionScope
 
 @dataclass(slots=True, eq=False)
 class Shape:
-    """The values that are allowed in one place of a file: any of the alternatives that are set.
+    """The schema for one location in a file. A value is valid if it matches any of the alternatives that are set.
 
-    `scalars` are the Python types that are taken as they are. With `text` every scalar will do, as its text: limited to
-    `words` where these are given, and not empty where it is to be `filled`. `items` is the shape of what a list holds.
+    Scalars: `scalars` lists the Python types that are accepted as is. If `text` is set, any scalar is accepted as a
+    string; it must be one of `choices` if those are set, and must not be empty if `non_empty` is set.
 
-    `kinds` are the maps that may stand here, each with the keys that it cannot do without, and `fields` gives for every
-    key its shape and, as bits, the kinds that have it. `others` is the shape of what stands under any other key.
+    Sequences: `items` is the shape of each item.
 
-    `scope` says what expressions may use here and below; None means the same as around. `hidden` keys are read but not
-    proposed. With `lenient` a key or word that is not known, and is not like one either, is only warned of. `foreign`
-    has the keys that GitHub refuses and this project reads, with the warning for each.
+    Mappings: `variants` lists the required keys of each allowed variant. `fields` maps each key to a bit mask of the
+    variants that have it, and to its shape. `others` is the shape of the value of any other key.
+
+    `scope` is the expression scope for this value and its descendants; None inherits the enclosing scope. `hidden` keys
+    are accepted but not suggested. If `lenient` is set, an unknown key or value is only a warning, unless it resembles
+    a valid one. `extensions` maps the keys that Coterie accepts but GitHub rejects to their warnings.
     """
 
     scalars: frozenset[type] = frozenset()
@@ -37,7 +39,7 @@ class Shape:
     foreign: Mapping[str, str] = field(default_factory=dict[str, str])
 
     def __or__(self, other: "Shape") -> "Shape":
-        """This shape or the other one, neither of them with a scope or a condition of its own."""
+        """Return the union of two shapes. Neither can have a scope or be a condition."""
         shift = len(self.kinds)
         fields = dict(self.fields)
         for key, (bits, shape) in other.fields.items():
@@ -57,7 +59,7 @@ class Shape:
         )
 
     def within(self, scope: ExpressionScope) -> "Shape":
-        """This shape with expressions."""
+        """Return a copy of this shape that allows expressions in `scope`."""
         return replace(self, scope=scope)
 
 
@@ -70,36 +72,35 @@ ANYTHING: Final = TEXT | Shape(kinds=(frozenset(),))
 ANYTHING.items = ANYTHING.others = ANYTHING
 
 
-def words(*known: str) -> Shape:
-    """The shape of a text that is one of a few words."""
-    return Shape(text=True, words=frozenset(known))
+def words(*choices: str) -> Shape:
+    """Return the shape of a string that must be one of `choices`."""
+    return Shape(text=True, words=frozenset(choices))
 
 
 def lenient(shape: Shape) -> Shape:
-    """The shape, where GitHub may know more tomorrow."""
+    """Return a copy of the shape that only warns about unknown keys and values, since GitHub may add new ones."""
     return replace(shape, lenient=True)
 
 
 def condition(scope: ExpressionScope) -> Shape:
-    """An `if`: an expression with or without `${{ }}`."""
+    """Return the shape of an `if` value: an expression with or without `${{ }}`."""
     return Shape(text=True, condition=True, scope=scope)
 
 
 def listed(items: Shape) -> Shape:
-    """A list."""
     return Shape(items=items)
 
 
 def one_or_more(item: Shape) -> Shape:
-    """A single one or a list of them."""
+    """Return the shape of a single item or a list of items."""
     return item | listed(item)
 
 
 def table(values: Shape) -> Shape:
-    """A map with any keys, none of them empty."""
+    """Return the shape of a mapping with arbitrary non-empty keys."""
     return Shape(kinds=(frozenset(),), others=values)
 
 
 def record(fields: Mapping[str, Shape], required: Iterable[str] = (), others: Shape | None = None) -> Shape:
-    """A map whose keys are known."""
+    """Return the shape of a mapping with a fixed set of keys."""
     return Shape(kinds=(frozenset(required),), fields={key: (1, shape) for key, shape in fields.items()}, others=others)

@@ -1,4 +1,4 @@
-"""Evaluates what is known before a job starts: matrices, labels, names."""
+"""Evaluate the values that are needed before a job starts, such as matrices, labels and names."""
 
 from collections.abc import Mapping
 from typing import assert_never
@@ -16,17 +16,18 @@ from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Se
 
 
 class NotStatic(Exception):
-    """A value cannot be known; the diagnostics already hold the reason."""
+    """A value could not be evaluated. The error has already been added to the diagnostics."""
 
 
 class NeedsUnknown(Exception):
-    """A value depends on the results of other jobs, which are not there yet."""
+    """A value depends on the results of jobs that have not finished yet."""
 
 
 class StaticValues:
-    """Evaluates nodes of one place in a file with the contexts that are known.
+    """An evaluator for the nodes in one expression scope, using the contexts that are available so far.
 
-    Its functions raise NotStatic, and NeedsUnknown where `needs` is asked for and is not among the contexts.
+    Its methods raise EvaluationFailed on errors, and NeedsUnavailable if an expression uses `needs` before that context
+    is available.
     """
 
     def __init__(self, diagnostics: Diagnostics, scope: ExpressionScope, contexts: Mapping[str, Json]) -> None:
@@ -34,17 +35,16 @@ class StaticValues:
         self._scope = scope
         self._contexts = contexts
 
-    def warn(self, at: Node, message: str) -> None:
-        """Notes a warning."""
-        self._diagnostics.warning(at, message)
+    def warn(self, location: Node, message: str) -> None:
+        self._diagnostics.warning(location, message)
 
-    def refused(self, at: Node, message: str) -> NotStatic:
-        """Notes an error, and returns the exception to raise."""
-        self._diagnostics.error(at, message)
+    def refused(self, location: Node, message: str) -> NotStatic:
+        """Record an error, and return the exception that the caller should raise."""
+        self._diagnostics.error(location, message)
         return NotStatic()
 
     def value(self, node: Node) -> Json:
-        """The node with every expression replaced by its value."""
+        """Return the value of a node with all of its expressions evaluated."""
         match node:
             case Scalar():
                 return self.template(node.value, node) if isinstance(node.value, str) else node.value
@@ -55,38 +55,37 @@ class StaticValues:
             case _:
                 assert_never(node)
 
-    def expression(self, source: str, at: Node | Position) -> Json:
-        """The value of one expression."""
+    def expression(self, source: str, location: Node | Position) -> Json:
         try:
             expression = expression_in(source, self._scope)
             if "needs" not in self._contexts and "needs" in source.lower() and "needs" in contexts_used(expression):
                 raise NeedsUnknown
             return evaluate(expression, self._contexts)
         except ExpressionError as error:
-            self._diagnostics.error(at, error.message)
+            self._diagnostics.error(location, error.message)
             raise NotStatic from None
 
-    def template(self, text: str, at: Node | Position) -> Json:
-        """The value of a text that may hold expressions."""
+    def template(self, text: str, location: Node | Position) -> Json:
+        """Evaluate a string that may contain expressions."""
         if OPEN not in text:
             return text
         parts = parts_of(text)
         if len(parts) == 1:
-            return self.expression(parts[0].text, at)
-        texts = [to_text(self.expression(part.text, at)) if part.is_expression else part.text for part in parts]
+            return self.expression(parts[0].text, location)
+        chunks = [to_text(self.expression(part.text, location)) if part.is_expression else part.text for part in parts]
         try:
-            bounded(sum(map(len, texts)))
+            bounded(sum(map(len, chunks)))
         except ExpressionError as error:
-            self._diagnostics.error(at, error.message)
+            self._diagnostics.error(location, error.message)
             raise NotStatic from None
-        return "".join(texts)
+        return "".join(chunks)
 
     def _sequence(self, node: Sequence) -> Json:
         items: list[Json] = []
         for item in node.items:
             value = self.value(item)
             if isinstance(value, list) and isinstance(item, Scalar):
-                items.extend(value)  # a list that an expression yields is spliced in
+                items.extend(value)  # an expression that evaluates to a list is flattened
             else:
                 items.append(value)
         return items

@@ -1,4 +1,4 @@
-"""Reads the steps of a job, checks their ids, and names those that have none."""
+"""Parse the steps of a job, validate their ids, and generate ids for steps that have none."""
 
 import re
 from collections.abc import Iterator
@@ -32,11 +32,11 @@ STEPS_MAX: Final = 1_000
 
 _REFERENCE: Final = re.compile(r"[^/\\@]+[/\\][^/\\@]+([/\\][^@]+)?@[^@]+")
 _ELSEWHERE: Final = ("./", ".\\", "$/", "docker://")
-"""The first characters of actions that lie in the source tree or in a container registry."""
+"""The prefixes of actions that are in the source tree or in a container registry."""
 
 _CONTROLS: Final = ("wait", "wait-all", "cancel", "parallel")
 _ALONE: Final = frozenset({*_CONTROLS, "background"})
-"""Keys that cannot stand in a `parallel` block."""
+"""The keys that are not allowed inside a `parallel` block."""
 _PARTS: Final[Readers] = {
     "name": ("name", template),
     "run": ("run", template),
@@ -58,14 +58,14 @@ Fields = dict[str, Node]
 
 
 class StepIds:
-    """The ids of one job's steps."""
+    """The step ids that are in use in one job."""
 
     def __init__(self) -> None:
         self._taken: set[str] = set()
         self._attempts: dict[str, int] = {}
 
     def claim(self, name: str) -> str | None:
-        """Takes an id from the file; returns what is wrong with it, or None."""
+        """Reserve an id that is specified in the file. Return an error message if it is invalid or a duplicate."""
         problem = id_problem(name)
         if problem is None and name.lower() in self._taken:
             problem = f"The identifier '{name}' may not be used more than once within the same scope."
@@ -73,11 +73,11 @@ class StepIds:
         return problem
 
     def knows(self, name: str) -> bool:
-        """Tells whether a step before this one has that id."""
+        """Return whether an earlier step has this id."""
         return name.lower() in self._taken
 
     def generate(self, uses: str | None, kind: str = "run") -> str:
-        """Makes an id for a step without one: `__run`, `__run_2`, `__actions_checkout`, `__wait`."""
+        """Generate a unique id such as `__run`, `__run_2`, `__actions_checkout` or `__wait`."""
         base = "__" + (kind if uses is None else _subject(uses))
         attempt = self._attempts.get(base, 0)
         while True:
@@ -92,66 +92,66 @@ class StepIds:
 
 
 def read_steps(diagnostics: Diagnostics, node: Node) -> tuple[Step, ...]:
-    """The steps, each with an id; those without one of their own are named after all others are known.
+    """Read the steps of a job. Missing ids are generated after all explicit ids have been reserved.
 
-    The steps of a `parallel` block run in the background, and one more step waits for them.
+    The steps of a `parallel` block become background steps, followed by an extra step that waits for them.
     """
-    written = [each for item in items(node) for each in _written(diagnostics, item)]
-    if len(written) > STEPS_MAX:
-        diagnostics.error(node, f"There are {len(written)} steps; the limit is {STEPS_MAX}")
+    flattened = [entry for item in items(node) for entry in _written(diagnostics, item)]
+    if len(flattened) > STEPS_MAX:
+        diagnostics.error(node, f"there are {len(flattened)} steps; the limit is {STEPS_MAX}")
         return ()
     ids = StepIds()
-    given = [_given_id(diagnostics, ids, found) for _, found, _ in written]
+    explicit_ids = [_given_id(diagnostics, ids, nodes) for _, nodes, _ in flattened]
     steps: list[Step] = []
-    abreast: list[str] = []
-    for (item, found, is_parallel), name in zip(written, given, strict=True):
-        step = _step(diagnostics, ids, item, found, name)
+    parallel_ids: list[str] = []
+    for (item, nodes, is_parallel), name in zip(flattened, explicit_ids, strict=True):
+        step = _step(diagnostics, ids, item, nodes, name)
         if is_parallel:
             step = replace(step, background=True)
-            abreast.append(step.id)
-        elif "parallel" in found:
-            step = replace(step, wait=tuple(abreast))
-            abreast = []
+            parallel_ids.append(step.id)
+        elif "parallel" in nodes:
+            step = replace(step, wait=tuple(parallel_ids))
+            parallel_ids = []
         steps.append(step)
     return tuple(steps)
 
 
 def _written(diagnostics: Diagnostics, node: Node) -> Iterator[tuple[Node, Fields, bool]]:
-    """A step with its fields, and whether it runs beside others; before a `parallel` block come those in it."""
-    found = fields(node)
-    for item in items(found["parallel"]) if "parallel" in found else ():
-        inner = fields(item)
-        for key in _ALONE.intersection(inner):
+    """Yield `(node, fields, is_parallel)` for a step. For a `parallel` block, yield its nested steps first."""
+    nodes = fields(node)
+    for item in items(nodes["parallel"]) if "parallel" in nodes else ():
+        nested_fields = fields(item)
+        for key in _ALONE.intersection(nested_fields):
             diagnostics.error(item, f"'{key}' is not allowed inside a parallel block.")
-        yield item, inner, True
-    yield node, found, False
+        yield item, nested_fields, True
+    yield node, nodes, False
 
 
-def _given_id(diagnostics: Diagnostics, ids: StepIds, found: Fields) -> str | None:
-    for target in items(found["wait"]) if "wait" in found else (found["cancel"],) if "cancel" in found else ():
+def _given_id(diagnostics: Diagnostics, ids: StepIds, nodes: Fields) -> str | None:
+    for target in items(nodes["wait"]) if "wait" in nodes else (nodes["cancel"],) if "cancel" in nodes else ():
         if not ids.knows(literal(target)):
             diagnostics.error(target, f"Step references unknown step ID '{literal(target)}'")
-    if "id" not in found:
+    if "id" not in nodes:
         return None
-    name = literal(found["id"])
+    name = literal(nodes["id"])
     problem = ids.claim(name)
     if problem:
-        diagnostics.error(found["id"], problem)
+        diagnostics.error(nodes["id"], problem)
     return name
 
 
-def _step(diagnostics: Diagnostics, ids: StepIds, node: Node, found: Fields, name: str | None) -> Step:
-    uses = literal(found["uses"]) if "uses" in found else None
+def _step(diagnostics: Diagnostics, ids: StepIds, node: Node, nodes: Fields, name: str | None) -> Step:
+    uses = literal(nodes["uses"]) if "uses" in nodes else None
     if uses is not None and not (uses.startswith(_ELSEWHERE) or _REFERENCE.fullmatch(uses)):
-        diagnostics.error(found["uses"], f"Expected format {{org}}/{{repo}}[/path]@ref. Actual '{uses}'")
-    if "wait-all" in found and flag(found["wait-all"]) is False and template(found["wait-all"]):
-        diagnostics.error(found["wait-all"], "The value of 'wait-all' must be true or omitted")
-    kind = next((kind for kind in _CONTROLS if kind in found), "run")
-    return Step(id=name or ids.generate(uses, kind), position=node.position, **parts(found, _PARTS))
+        diagnostics.error(nodes["uses"], f"Expected format {{org}}/{{repo}}[/path]@ref. Actual '{uses}'")
+    if "wait-all" in nodes and flag(nodes["wait-all"]) is False and template(nodes["wait-all"]):
+        diagnostics.error(nodes["wait-all"], "The value of 'wait-all' must be true or omitted")
+    kind = next((kind for kind in _CONTROLS if kind in nodes), "run")
+    return Step(id=name or ids.generate(uses, kind), position=node.position, **parts(nodes, _PARTS))
 
 
 def id_problem(name: str) -> str | None:
-    """The reason why `name` cannot be an id, in GitHub's words; None where it can."""
+    """Return GitHub's error message if `name` is not a valid id, or None if it is valid."""
     if not _ID.fullmatch(name) or len(name) >= ID_CHARS_MAX:
         return (
             f"The identifier '{name}' is invalid. IDs may only contain alphanumeric characters, '_', and '-'. "
@@ -164,7 +164,7 @@ def id_problem(name: str) -> str | None:
 
 @lru_cache(maxsize=1024)
 def _subject(uses: str) -> str:
-    """The subject of a step, as far as an id can tell: the owner and name of its action."""
+    """Return the base of a generated step id: the action's owner and name, the image, or `self` for a local action."""
     if uses.startswith("docker://"):
         return _ILLEGAL.sub("_", uses.removeprefix("docker://"))
     if uses.startswith(("./", ".\\", "$/")):

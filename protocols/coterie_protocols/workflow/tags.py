@@ -1,4 +1,4 @@
-"""Reads the tags of a workflow file, each with its line, and the route that they give it: peer to peer or GitHub."""
+"""Read the tags of a workflow file and determine its route: whether it runs peer to peer or on GitHub."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -25,26 +25,27 @@ TAGS: Final[Mapping[str, Route | None]] = {
     "web-scraping": None,
     "data-processing": None,
 }
-"""All tags, with the route that each asks for; None only says what a workflow is."""
+"""The route that each tag selects. None marks a descriptive tag that does not affect routing."""
 
 WORDS_MAX: Final = 200
-"""The number of words of one file that are looked at, tags or not; what follows is told as left out."""
+"""The maximum number of candidate tags, valid or not, read from one file. Any more are skipped with a warning."""
 WORD_CHARS_MAX: Final = 64
-LABELS_REFUSED: Final = "GitHub refuses a file with the key 'labels'; a comment '# P2P: TAG' says the same"
-BROKEN: Final = "it is broken, and runs nowhere"
+LABELS_REFUSED: Final = "GitHub rejects files that have the key 'labels'; use a '# P2P: TAG' comment instead"
+BROKEN: Final = "it has errors and cannot run"
 VARIABLES: Final = ("WORKFLOW_TAGS", "P2P_TAGS")
 _COMMENT: Final = re.compile(r"#+\s*P2P:(?P<tags>[^#]*)", re.IGNORECASE)
 _ANY_TAG: Final = re.compile("|".join(TAGS), re.IGNORECASE)
 _LISTED: Final = re.compile(r"[^\s,;\[\]\"']+")
 _IN_PROSE: Final = re.compile(r"\w+(?:-\w+)*")
 _MEANT: Final = re.compile(r"p2p[-_]", re.IGNORECASE)
-"""The beginning of a word in a name or a label that was meant as a tag."""
+"""The prefix that marks a word in a name or label as an intended tag."""
 
 
 class Tag(NamedTuple):
-    """A tag, and the place that gave it: `name`, `labels`, `runs-on`, `env.WORKFLOW_TAGS`, `env.P2P_TAGS`, `comment`.
+    """A tag in a workflow file.
 
-    `job` is the key of the job that it stands in, empty for one of the whole workflow.
+    `place` is its source: `name`, `labels`, `runs-on`, `env.WORKFLOW_TAGS`, `env.P2P_TAGS` or `comment`. `job` is the
+    key of the job that it applies to, or empty if it applies to the whole workflow.
     """
 
     name: str
@@ -54,7 +55,7 @@ class Tag(NamedTuple):
 
 
 class UnknownTag(NamedTuple):
-    """A word that stands where tags do and is none; `near` is the tag that it was probably meant to be, or empty."""
+    """An unrecognized tag. `near` is the most similar valid tag, or empty if there is none."""
 
     word: str
     line: int
@@ -64,9 +65,9 @@ class UnknownTag(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class WorkflowTags:
-    """The place where a workflow runs, by its file; `why` is a sentence for people.
+    """The tags of a workflow file and the route that they select. `why` is a human-readable explanation.
 
-    `problems` has what keeps the file from being read, and what GitHub or the coterie would not do as written.
+    `problems` holds parse errors, and warnings about anything that GitHub or Coterie would not handle as written.
     """
 
     name: str = ""
@@ -77,46 +78,48 @@ class WorkflowTags:
     problems: tuple[Problem, ...] = ()
 
     def warnings(self) -> tuple[Problem, ...]:
-        """The unknown tags as problems, and all others, in the order of the file."""
+        """Return all problems, including a warning for each unknown tag, in file order."""
         unknown = (Problem(_no_tag(tag), Position(tag.line, 1), "warning") for tag in self.unknown)
         return tuple(sorted((*unknown, *self.problems), key=lambda problem: problem.position))
 
     def names(self, job: str | None = None) -> tuple[str, ...]:
-        """The tags in alphabetical order: all of the file, or those that hold for one job."""
+        """Return the sorted tag names of the whole file, or only those that apply to `job`."""
         return tuple(sorted({tag.name for tag in self.tags if job is None or tag.job in ("", job)}))
 
 
 def read_tags_untrusted(source: str | bytes) -> WorkflowTags:
-    """The tags of a workflow file, whatever its bytes: a file that is no YAML has its problem told, and the tags of its
-    comments up to there."""
+    """Read the tags of a workflow file. This function does not raise for any input.
+
+    For invalid YAML, the result contains the error and the tags from the comments that precede it.
+    """
     root, problems = read_yaml_untrusted(source)
-    found = _Found(list(problems))
+    collector = _Found(list(problems))
     workflow = _entries(root)
     if root is not None and "jobs" not in workflow:
-        found.problems.append(Problem("This is no workflow: it has no 'jobs'", root.position))
+        collector.problems.append(Problem("not a workflow file: 'jobs' is missing", root.position))
     for line, comment in comments_untrusted(source, _COMMENT):
-        found.listed(comment["tags"], line, "comment")
-    _read_place(found, workflow, "")
+        collector.listed(comment["tags"], line, "comment")
+    _read_place(collector, workflow, "")
     for key, job in _entries(workflow["jobs"].value if "jobs" in workflow else None).items():
-        _read_place(found, _entries(job.value), key)
+        _read_place(collector, _entries(job.value), key)
     name = workflow["name"].value if "name" in workflow else None
-    tags = tuple(sorted(dict.fromkeys(found.tags), key=lambda tag: tag.line))
-    route, why = route_of(tag.name for tag in tags)
-    if any(problem.severity == "error" for problem in found.problems):
-        why = BROKEN
+    tags = tuple(sorted(dict.fromkeys(collector.tags), key=lambda tag: tag.line))
+    route, reason = route_of(tag.name for tag in tags)
+    if any(problem.severity == "error" for problem in collector.problems):
+        reason = BROKEN
     return WorkflowTags(
         name=name.text if isinstance(name, Scalar) else "",
         tags=tags,
-        unknown=tuple(found.unknown),
+        unknown=tuple(collector.unknown),
         route=route,
-        why=why,
-        problems=tuple(found.problems),
+        why=reason,
+        problems=tuple(collector.problems),
     )
 
 
 def tags_by_job(text: str, placement: Placement) -> dict[str, tuple[str, ...]]:
-    """The tags of a workflow by the job that they stand in, "" for those of all jobs, as `RunFacts` has them."""
-    if _ANY_TAG.search(text) is None:  # most files have none, and need not be read once more
+    """Return the tags by job key, in the format of `RunFacts`. The key "" holds the tags that apply to all jobs."""
+    if _ANY_TAG.search(text) is None:  # most files have no tags, so avoid parsing them again
         return {}
     by_job: dict[str, set[str]] = {}
     for tag in read_tags_untrusted(text).tags:
@@ -125,55 +128,63 @@ def tags_by_job(text: str, placement: Placement) -> dict[str, tuple[str, ...]]:
 
 
 def route_of(tags: Iterable[str]) -> tuple[Route, str]:
-    """The place where a workflow with these tags runs, and why. Unknown ones say nothing.
+    """Return the route for a workflow with these tags, and the reason. Unknown tags are ignored.
 
-    `p2p-only` and its like come before `github-api` and `unit-test`, and those before `p2p-eligible`.
+    `p2p-only` and its synonyms take precedence over `github-api` and `unit-test`, which take precedence over
+    `p2p-eligible`.
     """
-    known = {tag: TAGS[tag] for tag in sorted(set(tags)) if tag in TAGS}
-    asking = {route: [tag for tag, asked in known.items() if asked == route] for route in ("p2p", "github", "either")}
-    if asking["p2p"]:
-        against = f", which comes before {_quoted(asking['github'])}" if asking["github"] else ""
-        return "p2p", f"it is tagged {_quoted(asking['p2p'])}{against}"
-    if asking["github"]:
-        return "github", f"it is tagged {_quoted(asking['github'])}"
-    if asking["either"]:
-        return "either", f"it is tagged {_quoted(asking['either'])}"
-    if known:
-        return "github", f"{_quoted(known)} says what it is, not where it runs: add `p2p-only` or `p2p-eligible`"
-    return "github", "it has no tag"
+    routes = {tag: TAGS[tag] for tag in sorted(set(tags)) if tag in TAGS}
+    tags_by_route = {
+        route: [tag for tag, tag_route in routes.items() if tag_route == route] for route in ("p2p", "github", "either")
+    }
+    if tags_by_route["p2p"]:
+        precedence = (
+            f", which takes precedence over {_quoted(tags_by_route['github'])}" if tags_by_route["github"] else ""
+        )
+        return "p2p", f"it is tagged {_quoted(tags_by_route['p2p'])}{precedence}"
+    if tags_by_route["github"]:
+        return "github", f"it is tagged {_quoted(tags_by_route['github'])}"
+    if tags_by_route["either"]:
+        return "either", f"it is tagged {_quoted(tags_by_route['either'])}"
+    if routes:
+        return (
+            "github",
+            f"it has only descriptive tags ({_quoted(routes)}); add `p2p-only` or `p2p-eligible` to select a route",
+        )
+    return "github", "it has no tags"
 
 
 def labels_without_route(labels: Iterable[str]) -> tuple[str, ...]:
-    """The labels that a machine has to offer for a job: tags in `runs-on` that name a route choose no machine."""
+    """Return the labels that a machine must offer. Routing tags in `runs-on` do not select machines."""
     return tuple(label for label in labels if TAGS.get(label) is None)
 
 
 def nearest_tag(word: str) -> str:
-    """The tag that `word` was probably meant to be, or an empty text."""
-    from difflib import get_close_matches  # only on this path: most files have no such word
+    """Return the valid tag that is most similar to `word`, or an empty string if none is close."""
+    from difflib import get_close_matches  # imported lazily, since most files never need it
 
-    spelt = word[:WORD_CHARS_MAX].lower().replace("_", "-")
-    return next(iter(get_close_matches(spelt, TAGS, n=1)), "")
+    normalized = word[:WORD_CHARS_MAX].lower().replace("_", "-")
+    return next(iter(get_close_matches(normalized, TAGS, n=1)), "")
 
 
-def tags_to_json(found: WorkflowTags) -> dict[str, object]:
-    """Describes the findings in one file, for programs."""
+def tags_to_json(workflow_tags: WorkflowTags) -> dict[str, object]:
+    """Return the tags, route and problems of a file as JSON."""
     return {
-        "name": found.name,
-        "route": found.route,
-        "why": found.why,
-        "tags": [tag._asdict() for tag in found.tags],
-        "unknown": [tag._asdict() for tag in found.unknown],
+        "name": workflow_tags.name,
+        "route": workflow_tags.route,
+        "why": workflow_tags.why,
+        "tags": [tag._asdict() for tag in workflow_tags.tags],
+        "unknown": [tag._asdict() for tag in workflow_tags.unknown],
         "problems": [
             {"message": problem.message, "line": problem.position.line, "severity": problem.severity}
-            for problem in found.problems
+            for problem in workflow_tags.problems
         ],
     }
 
 
 def _no_tag(unknown: UnknownTag) -> str:
-    near = f"; did you mean '{unknown.near}'?" if unknown.near else ""
-    return f"'{unknown.word}' is no tag{near}"
+    suggestion = f"; did you mean '{unknown.near}'?" if unknown.near else ""
+    return f"'{unknown.word}' is not a valid tag{suggestion}"
 
 
 def _quoted(tags: Iterable[str]) -> str:
@@ -182,63 +193,62 @@ def _quoted(tags: Iterable[str]) -> str:
 
 @dataclass(slots=True)
 class _Found:
-    """Collects the tags of one file."""
+    """The tags and problems collected from one file."""
 
     problems: list[Problem]
     tags: list[Tag] = field(default_factory=list[Tag])
     unknown: list[UnknownTag] = field(default_factory=list[UnknownTag])
     _words: int = 0
 
-    def listed(self, text: str, line: int, place: str, job: str = "") -> None:
-        """Takes every word as a tag."""
+    def listed(self, text: str, line: int, source: str, job: str = "") -> None:
+        """Treat every word in `text` as a tag."""
         if "${{" in text:
-            self.warn(f"`{place}` holds an expression; only literal tags are read", line)
+            self.warn(f"`{source}` contains an expression; only literal tags are supported", line)
             return
         for word in _LISTED.finditer(text):
-            self._take(word[0], line, place, job, is_meant=True)
+            self._take(word[0], line, source, job, is_meant=True)
 
-    def in_prose(self, text: str, line: int, place: str, job: str) -> None:
-        """Takes the words that are tags, or were meant to be."""
+    def in_prose(self, text: str, line: int, source: str, job: str) -> None:
+        """Add the words in free text that are tags or that start like one."""
         for word in _IN_PROSE.finditer(text):
-            self._take(word[0], line, place, job, is_meant=_MEANT.match(word[0]) is not None)
+            self._take(word[0], line, source, job, is_meant=_MEANT.match(word[0]) is not None)
 
-    def _take(self, word: str, line: int, place: str, job: str, is_meant: bool) -> None:
+    def _take(self, word: str, line: int, source: str, job: str, is_meant: bool) -> None:
         name = word.lower()
         if name not in TAGS and not is_meant:
             return
         self._words += 1
         if self._words == WORDS_MAX + 1:
-            self.warn(f"only the first {WORDS_MAX} words for tags are read", line)
+            self.warn(f"only the first {WORDS_MAX} tags are read", line)
         if self._words > WORDS_MAX:
             return
         if name in TAGS:
-            self.tags.append(Tag(name, line, place, job))
+            self.tags.append(Tag(name, line, source, job))
         else:
-            self.unknown.append(UnknownTag(word[:WORD_CHARS_MAX], line, place, nearest_tag(word)))
+            self.unknown.append(UnknownTag(word[:WORD_CHARS_MAX], line, source, nearest_tag(word)))
 
     def warn(self, message: str, line: int) -> None:
-        """Notes a problem that stops nothing."""
         self.problems.append(Problem(message, Position(line, 1), "warning"))
 
 
-def _read_place(found: _Found, entries: Mapping[str, MappingEntry], job: str) -> None:
-    """Reads the keys that hold tags, of a workflow or of one of its jobs."""
+def _read_place(collector: _Found, entries: Mapping[str, MappingEntry], job: str) -> None:
+    """Collect the tags from the keys of a workflow or of one of its jobs."""
     if "name" in entries:
         for scalar in _scalars(entries["name"].value):
-            found.in_prose(scalar.text, scalar.line, "name", job)
+            collector.in_prose(scalar.text, scalar.line, "name", job)
     if "labels" in entries:
-        found.warn(LABELS_REFUSED, entries["labels"].key.line)
+        collector.warn(LABELS_REFUSED, entries["labels"].key.line)
         for scalar in _scalars(entries["labels"].value):
-            found.listed(scalar.text, scalar.line, "labels", job)
+            collector.listed(scalar.text, scalar.line, "labels", job)
     if job and "runs-on" in entries:
         runs_on = entries["runs-on"].value
         labels = _entries(runs_on).get("labels")
         for scalar in _scalars(labels.value if labels else runs_on):
-            found.in_prose(scalar.text, scalar.line, "runs-on", job)
+            collector.in_prose(scalar.text, scalar.line, "runs-on", job)
     for name, entry in _entries(entries["env"].value if "env" in entries else None).items():
         if name in VARIABLES:
             for scalar in _scalars(entry.value):
-                found.listed(scalar.text, scalar.line, f"env.{name}", job)
+                collector.listed(scalar.text, scalar.line, f"env.{name}", job)
 
 
 def _entries(node: Node | None) -> dict[str, MappingEntry]:
@@ -246,6 +256,6 @@ def _entries(node: Node | None) -> dict[str, MappingEntry]:
 
 
 def _scalars(node: Node) -> Iterator[Scalar]:
-    """The value itself, or the items of a list."""
+    """Yield the node if it is a scalar, or its scalar items if it is a sequence."""
     items = node.items if isinstance(node, Sequence) else (node,)
     yield from (item for item in items if isinstance(item, Scalar))

@@ -1,4 +1,4 @@
-"""Makes what a submission tells of a run from its plan: its tasks, and the facts that policies of machines ask for."""
+"""Derive the task specifications of a run from its plan, and the run metadata that machine policies evaluate."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -34,24 +34,25 @@ CHARS_MAX: Final = 256
 
 
 def task_specs(plan: Plan, placement: Placement, gates: "Mapping[str, Gate]" = NO_GATES) -> tuple[TaskSpec, ...]:
-    """One task for every job, or with placement `run` a single one for all; needs come first.
+    """Return one task per job in dependency order, or a single task for all jobs if the placement is `run`.
 
-    `gates` has what jobs wait for, by their ids. Raises InvalidWorkflow for more tasks than a run can have in the
-    clock, and where a single peer would need more labels, more concurrency groups, or an approval.
+    `gates` holds the required approvals by job id. Raise InvalidWorkflow if there are more tasks than the clock allows
+    per run, or if a single-task run needs too many labels, several concurrency groups, or an approval.
     """
     match placement:
         case "job":
             if len(plan.jobs) > TASKS_MAX:
                 raise InvalidWorkflow(
-                    f"{plan.file}: the run has {len(plan.jobs)} jobs with all matrices; {TASKS_MAX} can be spread",
-                    "Split the workflow, or submit it with --placement run",
+                    f"{plan.file}: the run has {len(plan.jobs)} jobs after matrix expansion; at most {TASKS_MAX} "
+                    "can be distributed",
+                    "split the workflow, or submit it with --placement run",
                 )
             return _tasks(plan, gates)
         case "run":
             if gates:
                 raise InvalidWorkflow(
-                    f"{plan.file}: {next(iter(gates))} needs an approval, and could not wait for it alone",
-                    "Submit it with --placement job",
+                    f"{plan.file}: {next(iter(gates))} requires approval, which is not supported with --placement run",
+                    "submit it with --placement job",
                 )
             return (_whole_run(plan),)
         case _:
@@ -59,27 +60,32 @@ def task_specs(plan: Plan, placement: Placement, gates: "Mapping[str, Gate]" = N
 
 
 def _tasks(plan: Plan, gates: "Mapping[str, Gate]") -> tuple[TaskSpec, ...]:
-    """A task for every job. One that has both an `if` and a concurrency group is first asked whether it runs at all, by
-    a task that stands for it: else it would have others give way to it, and then be skipped."""
+    """Return one task per job.
+
+    A job that has both an `if` and a concurrency group gets a placeholder task that evaluates the condition first.
+    Otherwise, the job could cancel others in its group and then be skipped itself.
+    """
     gated = {job.job for job in plan.jobs if job.id in gates}
-    asked = {job.job for job in plan.jobs if job.if_ and job.concurrency is not None and not job.deferred} - gated
+    conditional = {job.job for job in plan.jobs if job.if_ and job.concurrency is not None and not job.deferred} - gated
     tasks = (
-        _gated(job, gates[job.id]) if job.id in gates else _stand_in(job) if job.job in asked else task_spec(job)
+        _gated(job, gates[job.id]) if job.id in gates else _stand_in(job) if job.job in conditional else task_spec(job)
         for job in plan.jobs
     )
     return tuple({task.id: task for task in tasks}.values())
 
 
 def _gated(job: PlannedJob, gate: "Gate") -> TaskSpec:
-    """Makes the task that stands for a job, or one cell of it, until it is approved."""
+    """Return the placeholder task that represents a job or matrix job until it is approved."""
     task = task_spec(job)
     id = job.id if job.deferred else stand_in_id(job.id)
     return replace(task, id=id, labels=gate.labels(), max_parallel=0, deferred=True, group=None)
 
 
 def stand_in_id(job: str) -> str:
-    """The id of the task that stands for a whole job of that key until its `if` is known to hold, or for the job of
-    that id until it is approved."""
+    """Return the id of a placeholder task.
+
+    `job` is the key of a job whose `if` has not been evaluated yet, or the id of a job that is waiting for approval.
+    """
     return f"{job} ({DEFERRED})"
 
 
@@ -96,7 +102,7 @@ def _stand_in(job: PlannedJob) -> TaskSpec:
 
 
 def task_spec(job: PlannedJob) -> TaskSpec:
-    """The task of one job of a plan, or of one cell that `expand_job` made."""
+    """Return the task for a job in a plan, or for a matrix job that `expand_job` produced."""
     return TaskSpec(
         id=job.id,
         job=job.job,
@@ -112,7 +118,7 @@ def task_spec(job: PlannedJob) -> TaskSpec:
 
 
 def group_of(concurrency: Concurrency | None) -> Group | None:
-    """The concurrency group of a run or a task, as the clock knows it."""
+    """Convert the `concurrency` of a run or task to the group that is recorded in the clock."""
     if concurrency is None:
         return None
     name = concurrency.group.lower()[:GROUP_CHARS_MAX]
@@ -123,31 +129,34 @@ def _whole_run(plan: Plan) -> TaskSpec:
     labels = tuple(dict.fromkeys(label for job in plan.jobs for label in job.labels))
     if len(labels) > LABELS_MAX:
         raise InvalidWorkflow(
-            f"{plan.file}: its jobs ask for {len(labels)} labels together; one peer can be asked for {LABELS_MAX}",
-            "Submit it with --placement job",
+            f"{plan.file}: its jobs require {len(labels)} labels in total; the limit for one peer is {LABELS_MAX}",
+            "submit it with --placement job",
         )
     return TaskSpec(WHOLE_RUN, WHOLE_RUN, (), labels, group=_group_of_whole_run(plan))
 
 
 def _group_of_whole_run(plan: Plan) -> Group | None:
-    """The group that its jobs name: the run has it from the beginning to the end, and none gives way to a newer one,
-    since more than those jobs would be lost."""
+    """Return the job-level concurrency group of a run that executes as a single task.
+
+    The run holds the group from start to finish. A newer run does not cancel or replace it, because that would also
+    affect the jobs that are outside the group.
+    """
     names = {group.name for job in plan.jobs if (group := group_of(job.concurrency)) is not None}
-    own = group_of(plan.concurrency)
-    names -= {own.name} if own is not None else set()
+    run_group = group_of(plan.concurrency)
+    names -= {run_group.name} if run_group is not None else set()
     if len(names) > 1:
         raise InvalidWorkflow(
-            f"{plan.file}: its jobs name {len(names)} concurrency groups; a run on one peer can have one of them",
-            "Submit it with --placement job",
+            f"{plan.file}: its jobs use {len(names)} concurrency groups; a run on a single peer can use only one",
+            "submit it with --placement job",
         )
     return Group(min(names), pending_max=PENDING_MAX) if names else None
 
 
 def run_facts(submission: Submission, placement: Placement) -> RunFacts:
-    """The facts of a run, its actions by the `job` of its tasks."""
+    """Return the metadata of a run that policies evaluate. Actions are keyed by the `job` field of the run's tasks."""
     git = submission.git
     called = _CalledActions(submission.files)
-    jobs = {job.job: job for job in submission.plan.jobs}  # the cells of a matrix have the same steps
+    jobs = {job.job: job for job in submission.plan.jobs}  # all jobs of a matrix have the same steps
     actions = {key: called.actions(job, submission.plan.file) for key, job in jobs.items()}
     if placement == "run":
         actions = {WHOLE_RUN: frozenset().union(*actions.values())}
@@ -161,12 +170,12 @@ def run_facts(submission: Submission, placement: Placement) -> RunFacts:
 
 
 def repository_told(git: Mapping[str, str]) -> str:
-    """The repository as the facts of a run name it."""
+    """Return the repository name in the format of `RunFacts`."""
     return _short(git.get(ORIGIN) or git.get("repository", "").lower())
 
 
 def tellable(facts: RunFacts) -> RunFacts:
-    """The facts as an op has room for them."""
+    """Drop the list of actions if it is too large to fit in an op."""
     actions = {action for used in (facts.actions or {}).values() for action in used}
     if len(actions) > ACTIONS_MAX or any(len(action) > CHARS_MAX for action in actions):
         return replace(facts, actions=None)
@@ -178,14 +187,14 @@ def _short(text: str) -> str:
 
 
 class _CalledActions:
-    """The actions of the reusable workflows that a run calls, each workflow read once."""
+    """The actions that a run's reusable workflows use. Each workflow is parsed only once."""
 
     def __init__(self, files: Mapping[str, str]) -> None:
         self._files = files
         self._known: dict[str, frozenset[str]] = {}
 
     def actions(self, job: PlannedJob, file: str) -> frozenset[str]:
-        """The actions of a job in `file`, and of all that it calls."""
+        """Return the actions that a job in `file` uses, including those in the workflows that it calls."""
         return frozenset(self._used(job.steps, job.call, file))
 
     def _used(self, steps: Iterable[Step], call: Call | None, file: str) -> Iterator[str]:
@@ -197,8 +206,8 @@ class _CalledActions:
 
     def _of_workflow(self, name: str) -> frozenset[str]:
         if name not in self._known:
-            self._known[name] = frozenset()  # for one that calls itself
+            self._known[name] = frozenset()  # stops the recursion if the workflow calls itself
             workflow, _ = parse_workflow_untrusted(self._files.get(name, ""))
             jobs = workflow.jobs if workflow else ()
-            self._known[name] = frozenset(used for job in jobs for used in self._used(job.steps, job.call, name))
+            self._known[name] = frozenset(action for job in jobs for action in self._used(job.steps, job.call, name))
         return self._known[name]

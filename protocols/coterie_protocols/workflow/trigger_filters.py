@@ -1,7 +1,8 @@
-"""Decides by GitHub's rules for `branches`, `tags`, `paths`, `types` and `workflows` if an event starts a workflow.
+"""Decide whether an event triggers a workflow, using GitHub's `branches`, `tags`, `paths`, `types` and `workflows`
+filters.
 
-Every answer comes with its reason in one sentence. Sources: docs.github.com, "Events that trigger workflows" and
-"Workflow syntax", on.push, on.pull_request, on.workflow_run.
+Each decision includes a one-sentence reason. Sources: docs.github.com, "Events that trigger workflows" and "Workflow
+syntax", on.push, on.pull_request, on.workflow_run.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,17 +16,19 @@ DEFAULT_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
     "pull_request": ("opened", "synchronize", "reopened"),
     "pull_request_target": ("opened", "synchronize", "reopened"),
 }
-"""The types that start a workflow without `types`. For all other events every type does."""
+"""The activity types that trigger a workflow if `types` is not set. For other events, all types do."""
 SKIPPING: Final = ("[skip ci]", "[ci skip]", "[no ci]", "[skip actions]", "[actions skip]")
-"""In the message of a pushed commit they keep every workflow from starting. Source: docs.github.com, "Skipping workflow
-runs"; so does a last line `skip-checks: true`."""
+"""The commit message markers that prevent a push from triggering any workflow.
+
+A final `skip-checks: true` line has the same effect. Source: docs.github.com, "Skipping workflow runs".
+"""
 _BRANCH: Final = "refs/heads/"
 _TAG: Final = "refs/tags/"
 
 
 @dataclass(frozen=True, slots=True)
 class TriggerDecision:
-    """The decision whether the workflow starts, and the reason: a sentence without its full stop."""
+    """Whether an event starts a workflow. `reason` is a sentence without a final period."""
 
     starts: bool
     reason: str
@@ -34,8 +37,11 @@ class TriggerDecision:
 def decide(
     triggers: Sequence[Trigger], event: str, payload: Mapping[str, Json], changed: Sequence[str] | None
 ) -> TriggerDecision:
-    """Does a workflow with these triggers start? `changed` are the paths that a push or pull request touches, None
-    where nobody can tell: then no path filter holds anything back, as on GitHub."""
+    """Decide whether an event starts a workflow with these triggers.
+
+    `changed` lists the paths that the push or pull request modifies. If it is None, the paths are unknown and, as on
+    GitHub, path filters are not applied.
+    """
     for trigger in triggers:
         if trigger.event == event:
             return matches(trigger, event, payload, changed)
@@ -43,34 +49,34 @@ def decide(
 
 
 def deafness(events: Sequence[str], event: str) -> str:
-    """The reason why a workflow that listens to `events` does not start."""
-    return f"it does not listen to {event}" + (f" but to {', '.join(events)}" if events else "")
+    """Return the reason why `event` does not start a workflow whose triggers are `events`."""
+    return f"it is not triggered by {event}" + (f"; its triggers are {', '.join(events)}" if events else "")
 
 
 def matches(
     trigger: Trigger, event: str, payload: Mapping[str, Json], changed: Sequence[str] | None = None
 ) -> TriggerDecision:
-    """Decides for a single trigger."""
+    """Decide whether an event matches a single trigger."""
     if trigger.event != event:
-        return TriggerDecision(False, f"it listens to {trigger.event}, not to {event}")
+        return TriggerDecision(False, f"it is triggered by {trigger.event}, not by {event}")
     try:
         return _filter(trigger, event, payload, changed)
     except BadFilterPattern as error:
-        return TriggerDecision(False, f"a pattern of its filters cannot be read: {error}")
+        return TriggerDecision(False, f"one of its filter patterns is invalid: {error}")
 
 
 def _filter(
     trigger: Trigger, event: str, payload: Mapping[str, Json], changed: Sequence[str] | None
 ) -> TriggerDecision:
     checks: tuple[str | None, ...] = (_type(trigger, payload), _schedule(trigger, payload), _workflow(trigger, payload))
-    refusal = next((check for check in checks if check), None) or _ref(trigger, payload)
-    if refusal is None and not (event == "push" and text_at(payload, "ref").startswith(_TAG)):
-        refusal = _paths(trigger, changed)
-    return TriggerDecision(refusal is None, refusal or _welcome(event, payload))
+    rejection = next((check for check in checks if check), None) or _ref(trigger, payload)
+    if rejection is None and not (event == "push" and text_at(payload, "ref").startswith(_TAG)):
+        rejection = _paths(trigger, changed)
+    return TriggerDecision(rejection is None, rejection or _welcome(event, payload))
 
 
 def text_at(payload: Mapping[str, Json], *keys: str) -> str:
-    """The text under a path of keys; empty if there is none."""
+    """Return the string at a path of nested keys, or an empty string if there is none."""
     value: Json = dict(payload)
     for key in keys:
         value = value.get(key) if isinstance(value, dict) else None
@@ -78,8 +84,8 @@ def text_at(payload: Mapping[str, Json], *keys: str) -> str:
 
 
 def _welcome(event: str, payload: Mapping[str, Json]) -> str:
-    what = text_at(payload, "schedule") or text_at(payload, "ref") or text_at(payload, "action")
-    return f"it listens to {event}" + (f" and lets {what} through" if what else "")
+    subject = text_at(payload, "schedule") or text_at(payload, "ref") or text_at(payload, "action")
+    return f"it is triggered by {event}" + (f" and its filters accept {subject}" if subject else "")
 
 
 def _type(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
@@ -87,12 +93,12 @@ def _type(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     action = text_at(payload, "action")
     if types is None or action in types:
         return None
-    return f"its types are {', '.join(types)}, and this is {action or 'none'}"
+    return f"its activity types are {', '.join(types)}, but the event's type is {action or 'none'}"
 
 
 def _schedule(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     cron = text_at(payload, "schedule")
-    if trigger.event != "schedule" or cron in {each for each, _ in trigger.schedules}:
+    if trigger.event != "schedule" or cron in {declared_cron for declared_cron, _ in trigger.schedules}:
         return None
     return f"it has no schedule {cron!r}"
 
@@ -101,11 +107,11 @@ def _workflow(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     name = text_at(payload, "workflow_run", "name")
     if trigger.event != "workflow_run" or trigger.workflows is None or name in trigger.workflows:
         return None
-    return f"it waits for runs of {', '.join(trigger.workflows)}, and this is one of {name or 'no workflow'}"
+    return f"it is triggered by runs of {', '.join(trigger.workflows)}, not of {name or 'an unnamed workflow'}"
 
 
 def _ref(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
-    """The reason why the branch or tag of the event keeps the workflow from running."""
+    """Return the reason why the event's branch or tag does not pass the filters, or None if it does."""
     match trigger.event:
         case "push":
             return _pushed(trigger, payload)
@@ -124,42 +130,42 @@ def _pushed(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     ref = text_at(payload, "ref")
     if payload.get("deleted") is True:
         return f"{ref} was deleted"
-    if wish := _skipping(text_at(payload, "head_commit", "message")):
-        return f"the commit says {wish}"
-    for_branches = trigger.branches is not None or trigger.branches_ignore is not None
-    for_tags = trigger.tags is not None or trigger.tags_ignore is not None
+    if marker := _skipping(text_at(payload, "head_commit", "message")):
+        return f"the commit message contains {marker}"
+    has_branch_filter = trigger.branches is not None or trigger.branches_ignore is not None
+    has_tag_filter = trigger.tags is not None or trigger.tags_ignore is not None
     if ref.startswith(_TAG):
-        if for_branches and not for_tags:
-            return f"it filters branches alone, so that the tag {ref.removeprefix(_TAG)} does not start it"
+        if has_branch_filter and not has_tag_filter:
+            return f"it has only branch filters, so the tag {ref.removeprefix(_TAG)} does not trigger it"
         return _filtered("tag", ref.removeprefix(_TAG), trigger.tags, trigger.tags_ignore)
-    if for_tags and not for_branches:
-        return f"it filters tags alone, so that the branch {ref.removeprefix(_BRANCH)} does not start it"
+    if has_tag_filter and not has_branch_filter:
+        return f"it has only tag filters, so the branch {ref.removeprefix(_BRANCH)} does not trigger it"
     return _filtered("branch", ref.removeprefix(_BRANCH), trigger.branches, trigger.branches_ignore)
 
 
 def _skipping(message: str) -> str | None:
-    last = message.rstrip().rpartition("\n")[2]
-    if last.replace(" ", "").lower() == "skip-checks:true":
-        return last
-    return next((word for word in SKIPPING if word in message), None)
+    last_line = message.rstrip().rpartition("\n")[2]
+    if last_line.replace(" ", "").lower() == "skip-checks:true":
+        return last_line
+    return next((marker for marker in SKIPPING if marker in message), None)
 
 
-def _filtered(kind: str, name: str, wanted: Sequence[str] | None, unwanted: Sequence[str] | None) -> str | None:
-    if wanted is not None and included(wanted, name) is None:
-        return f"the {kind} {name} is not among {', '.join(wanted)}"
-    if unwanted is not None and (pattern := ignored(unwanted, name)) is not None:
+def _filtered(kind: str, name: str, include: Sequence[str] | None, exclude: Sequence[str] | None) -> str | None:
+    if include is not None and included(include, name) is None:
+        return f"the {kind} {name} does not match {', '.join(include)}"
+    if exclude is not None and (pattern := ignored(exclude, name)) is not None:
         return f"the {kind} {name} is ignored by {pattern}"
     return None
 
 
 def _paths(trigger: Trigger, changed: Sequence[str] | None) -> str | None:
-    wanted, unwanted = trigger.paths, trigger.paths_ignore
-    if changed is None or (wanted is None and unwanted is None):
+    include, exclude = trigger.paths, trigger.paths_ignore
+    if changed is None or (include is None and exclude is None):
         return None
     if not changed:
-        return "no file was changed, and it filters paths"
-    if wanted is not None and not any(included(wanted, path) for path in changed):
-        return f"no changed path is among {', '.join(wanted)}"
-    if unwanted is not None and all(ignored(unwanted, path) for path in changed):
-        return f"every changed path is ignored by {', '.join(unwanted)}"
+        return "it has path filters, but no files changed"
+    if include is not None and not any(included(include, path) for path in changed):
+        return f"no changed path matches {', '.join(include)}"
+    if exclude is not None and all(ignored(exclude, path) for path in changed):
+        return f"every changed path is ignored by {', '.join(exclude)}"
     return None

@@ -1,6 +1,6 @@
-"""A YAML document as nodes that know where they stand, and what the text of a scalar means.
+"""YAML nodes with source positions, and the conversion of scalars to values.
 
-Lines and columns count from 1. Scalars follow the core schema of YAML 1.2: yaml.org/spec/1.2.2, section 10.3.2.
+Lines and columns are one-based. Scalars follow the YAML 1.2 core schema: yaml.org/spec/1.2.2, section 10.3.2.
 """
 
 import math
@@ -30,13 +30,13 @@ _NOT_A_NUMBER: Final = frozenset({".nan", ".NaN", ".NAN"})
 _FIRST_OF_A_NUMBER: Final = frozenset("+-.0123456789")
 _FIRST_OF_A_WORD: Final = frozenset(["", *"~nNtTfF"])
 _DIGITS_MAX: Final = 308
-"""Longer integers are read as doubles, so that no text costs quadratic time."""
+"""The maximum length of an integer. Longer ones are parsed as doubles to avoid quadratic parsing time."""
 
 
 class Scalar(NamedTuple):
-    """A single value. `text` is as written, `value` what the YAML 1.2 core schema makes of it.
+    """A YAML scalar. `text` is its string content, and `value` is its value under the YAML 1.2 core schema.
 
-    `style` is None for a plain scalar, else `'`, `"`, `|` or `>`.
+    `style` is None for a plain scalar, and otherwise `'`, `"`, `|` or `>`.
     """
 
     value: bool | int | float | str | None
@@ -47,12 +47,12 @@ class Scalar(NamedTuple):
 
     @property
     def position(self) -> Position:
-        """The first character of the scalar."""
+        """The position of the first character."""
         return Position(self.line, self.column)
 
 
 class Sequence(NamedTuple):
-    """A list."""
+    """A YAML sequence."""
 
     items: "tuple[Node, ...]"
     line: int
@@ -60,7 +60,7 @@ class Sequence(NamedTuple):
 
     @property
     def position(self) -> Position:
-        """The first character of the list."""
+        """The position of the first character."""
         return Position(self.line, self.column)
 
 
@@ -72,7 +72,7 @@ class MappingEntry(NamedTuple):
 
 
 class Mapping(NamedTuple):
-    """Keys and values in their order."""
+    """A YAML mapping, with its entries in file order."""
 
     entries: tuple[MappingEntry, ...]
     line: int
@@ -80,7 +80,7 @@ class Mapping(NamedTuple):
 
     @property
     def position(self) -> Position:
-        """The first character of the map."""
+        """The position of the first character."""
         return Position(self.line, self.column)
 
 
@@ -88,21 +88,21 @@ Node = Scalar | Sequence | Mapping
 
 
 def descend(node: Node, path: Iterable[str | int]) -> Node:
-    """The node that keys and indices lead to, or the deepest on the way there."""
+    """Return the node at a path of keys and indices, or its deepest ancestor that exists."""
     for step in path:
-        below: Node | None = None
+        child: Node | None = None
         if isinstance(node, Mapping):
-            below = next((entry.value for entry in node.entries if entry.key.text == step), None)
+            child = next((entry.value for entry in node.entries if entry.key.text == step), None)
         elif isinstance(node, Sequence) and isinstance(step, int) and step < len(node.items):
-            below = node.items[step]
-        if below is None:
+            child = node.items[step]
+        if child is None:
             return node
-        node = below
+        node = child
     return node
 
 
 def resolve_plain(text: str) -> Value:
-    """The value of a plain scalar."""
+    """Return the value of a plain (unquoted) scalar."""
     first = text[:1]
     if first not in _FIRST_OF_A_NUMBER:
         if first not in _FIRST_OF_A_WORD:
@@ -162,4 +162,4 @@ TAGS: Final[dict[str, Callable[[str], Value]]] = {
     "tag:yaml.org,2002:float": _tagged_float,
     "tag:yaml.org,2002:str": str,
 }
-"""The scalar tags of the schema; each reads a text or raises ValueError."""
+"""The parser for each scalar tag of the core schema. A parser raises ValueError for invalid input."""

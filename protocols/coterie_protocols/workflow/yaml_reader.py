@@ -1,7 +1,7 @@
-"""Reads YAML from strangers into nodes with positions; whatever the bytes, the outcome is nodes or problems.
+"""Parse untrusted YAML into nodes with positions. Invalid input produces problems, never exceptions.
 
-libyaml's events are composed here and not by PyYAML, because its composer refuses an anchor that is defined again
-(which is legal), recurses without a limit, and expands aliases without counting.
+This module composes nodes from libyaml's events itself, because PyYAML's composer rejects redefined anchors (which are
+legal), has no recursion limit, and does not limit alias expansion.
 """
 
 from collections.abc import Callable
@@ -38,18 +38,18 @@ from coterie_protocols.workflow.yaml_text import START, YamlProblem, text_of_unt
 
 DEPTH_MAX: Final = 50
 ALIASED_NODES_MAX: Final = 50_000
-"""The number of nodes that all aliases of a file together may stand for."""
+"""The maximum total number of nodes that the aliases in a file can expand to."""
 
 _SEQUENCE_TAG: Final = "tag:yaml.org,2002:seq"
 _MAPPING_TAG: Final = "tag:yaml.org,2002:map"
 _STYLES: Final = {"'": "SingleQuoted", '"': "DoubleQuoted", "|": "Literal", ">": "Folded"}
-_MARKED: Final = "libyaml marks every event"
+_MARKED: Final = "libyaml sets a start mark on every event"
 
 
 def read_yaml_untrusted(source: str | bytes, depth_max: int = DEPTH_MAX) -> tuple[Node | None, tuple[Problem, ...]]:
-    """The document's root node and the problems found. The node is None when the file could not be read to its end.
+    """Return the document's root node and any problems. The node is None if the file could not be parsed completely.
 
-    A duplicate key is a problem, and its first value counts.
+    A duplicate key is reported as a problem, and its first value is used.
     """
     try:
         text = text_of_untrusted(source)
@@ -58,14 +58,15 @@ def read_yaml_untrusted(source: str | bytes, depth_max: int = DEPTH_MAX) -> tupl
             return composer.document(), tuple(composer.problems)
         except (yaml.YAMLError, UnicodeError) as error:
             raise unreadable(error, text) from None
-    except YamlProblem as stopped:
-        return None, (stopped.problem,)
+    except YamlProblem as yaml_problem:
+        return None, (yaml_problem.problem,)
 
 
 class _Composer:
-    """Builds nodes from events. `_anchors` maps a name to its node, None while that is being built.
+    """A composer that builds nodes from libyaml events.
 
-    This is the innermost loop of reading: a file of 10,000 jobs has some 200,000 events.
+    `_anchors` maps each anchor name to its node, or to None while that node is being built. This is the hot path of
+    parsing: a file with 10,000 jobs has about 200,000 events.
     """
 
     def __init__(self, text: str, depth_max: int) -> None:
@@ -80,12 +81,14 @@ class _Composer:
         self._next()  # the start of the stream
         event = self._next()
         if isinstance(event, StreamEndEvent):
-            raise YamlProblem("The file holds nothing but comments", START)
+            raise YamlProblem("the file contains only comments", START)
         root = self._node(self._next(), 0)
         self._next()  # the end of the document
         event = self._next()
         if not isinstance(event, StreamEndEvent):
-            raise YamlProblem("A second document begins here; a workflow file holds one", _position(event))
+            raise YamlProblem(
+                "a second YAML document starts here; a workflow file must contain only one", _position(event)
+            )
         return root
 
     def _node(self, event: Event, depth: int) -> Node:
@@ -115,26 +118,26 @@ class _Composer:
     def _alias(self, event: AliasEvent) -> Node:
         name = event.anchor
         if name not in self._anchors:
-            raise YamlProblem(f"The alias '*{name}' has no anchor '&{name}' before it", _position(event))
+            raise YamlProblem(f"the alias '*{name}' has no preceding anchor '&{name}'", _position(event))
         target = self._anchors[name]
         if target is None:
-            raise YamlProblem(f"The alias '*{name}' stands within its own anchor", _position(event))
+            raise YamlProblem(f"the alias '*{name}' is used inside its own anchor", _position(event))
         self._aliased += self._weight(target)
         if self._aliased > ALIASED_NODES_MAX:
-            message = f"The aliases stand for more than {ALIASED_NODES_MAX} values"
+            message = f"the aliases expand to more than {ALIASED_NODES_MAX} values"
             raise YamlProblem(message, _position(event))
         mark = _mark(event)
-        return target._replace(line=mark.line + 1, column=mark.column + 1)  # complaints are about its use
+        return target._replace(line=mark.line + 1, column=mark.column + 1)  # report errors at the alias
 
     def _weight(self, node: Node) -> int:
-        """Counts the nodes from `node` on, those of aliases each time."""
+        """Count `node` and its descendants. Aliased nodes are counted each time they occur."""
         if isinstance(node, Scalar):
             return 1
-        known = self._weights.get(id(node))
-        if known is None:
-            below = node.items if isinstance(node, Sequence) else [part for entry in node.entries for part in entry]
-            known = self._weights[id(node)] = 1 + sum(map(self._weight, below))
-        return known
+        count = self._weights.get(id(node))
+        if count is None:
+            children = node.items if isinstance(node, Sequence) else [part for entry in node.entries for part in entry]
+            count = self._weights[id(node)] = 1 + sum(map(self._weight, children))
+        return count
 
     def _items(self, depth: int) -> tuple[Node, ...]:
         items: list[Node] = []
@@ -153,9 +156,9 @@ class _Composer:
             key = self._node(event, depth)
             value = self._node(self._next(), depth)
             if not isinstance(key, Scalar):
-                what = "sequence" if isinstance(key, Sequence) else "mapping"
-                advice = "" if isinstance(key, Sequence) else "; an expression begins with ${{"
-                self.problems.append(Problem(f"A {what} was not expected{advice}", key.position))
+                kind = "sequence" if isinstance(key, Sequence) else "mapping"
+                advice = "" if isinstance(key, Sequence) else "; an expression must start with ${{"
+                self.problems.append(Problem(f"A {kind} was not expected{advice}", key.position))
             elif key.text in seen:
                 self.problems.append(Problem(f"'{key.text}' is already defined", key.position))
             else:
@@ -165,7 +168,7 @@ class _Composer:
 
 
 def _scalar(event: ScalarEvent) -> Scalar:
-    """A scalar without a tag."""
+    """Build a scalar, ignoring any tag."""
     text, style, mark = event.value, event.style or None, event.start_mark
     assert mark is not None, _MARKED
     return Scalar(resolve_plain(text) if style is None else text, text, style, mark.line + 1, mark.column + 1)
@@ -181,21 +184,21 @@ def _tagged_scalar(event: ScalarEvent) -> Scalar:
 
 
 def _tagged(text: str, tag: str, style: str | None, position: Position) -> Value:
-    read = TAGS.get(tag)
-    if read is None:
+    parse = TAGS.get(tag)
+    if parse is None:
         raise _unexpected_tag(tag, position)
-    if style is not None and read is not str:
-        at = f"on line {position.line} and column {position.column}"
-        raise YamlProblem(f"The scalar style '{_STYLES[style]}' {at} is not valid with the tag '{tag}'", position)
+    if style is not None and parse is not str:
+        location = f"on line {position.line} and column {position.column}"
+        raise YamlProblem(f"The scalar style '{_STYLES[style]}' {location} is not valid with the tag '{tag}'", position)
     try:
-        return read(text)
+        return parse(text)
     except ValueError:
-        at = f"on line {position.line} and column {position.column}"
-        raise YamlProblem(f"The value '{text}' {at} is invalid for the type '{tag}'", position) from None
+        location = f"on line {position.line} and column {position.column}"
+        raise YamlProblem(f"The value '{text}' {location} is invalid for the type '{tag}'", position) from None
 
 
 def _unexpected_tag(tag: str, position: Position) -> YamlProblem:
-    advice = "; a text that begins with ! needs quotes" if tag.startswith("!") else ""
+    advice = "; a value that starts with ! must be quoted" if tag.startswith("!") else ""
     return YamlProblem(f"Unexpected tag '{tag}'{advice}", position)
 
 

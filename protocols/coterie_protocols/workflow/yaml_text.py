@@ -1,4 +1,4 @@
-"""The text of a YAML file from strangers: its encoding, the places in it, and its comments."""
+"""Decode an untrusted YAML file, and find positions and comments in its text."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -16,12 +16,12 @@ _UNPRINTABLE = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U000100
 LINE_BREAK = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 _COMMENT = re.compile(r"(?<!\S)#")
 _Place = tuple[int, int]
-"""A line and a column that count from 0, as libyaml does."""
+"""A zero-based line and column, as used by libyaml."""
 _NEVER: Final = (FILE_BYTES_MAX, 0)
 
 
 class YamlProblem(Exception):
-    """The one thing that stopped the reading of a file."""
+    """A fatal error that stops a file from being parsed."""
 
     def __init__(self, message: str, position: Position) -> None:
         super().__init__(message)
@@ -29,9 +29,9 @@ class YamlProblem(Exception):
 
 
 def comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterator[tuple[int, re.Match[str]]]:
-    """The comments that match `pattern` from their `#` on, each with its line, up to where the file cannot be read on.
+    """Yield the line number and match of each comment that matches `pattern`, up to the first syntax error.
 
-    A `#` within a scalar, such as the comment of a script, begins none.
+    The pattern is matched starting at the `#`. A `#` inside a scalar, such as a comment in a script, is ignored.
     """
     try:
         text = text_of_untrusted(source)
@@ -40,8 +40,8 @@ def comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterato
     scalars = _scalar_spans(text)
     start, end = (0, 0), (0, 0)
     for line, content in enumerate(LINE_BREAK.split(text)):
-        for begin in _COMMENT.finditer(content):
-            comment = pattern.match(content, begin.start())
+        for hash_sign in _COMMENT.finditer(content):
+            comment = pattern.match(content, hash_sign.start())
             if comment is None:
                 continue
             while end <= (line, comment.start()):
@@ -51,36 +51,37 @@ def comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterato
 
 
 def _scalar_spans(text: str) -> Iterator[tuple[_Place, _Place]]:
-    """The begin and the end of each scalar. The last one is none: it begins at an error, or after the file."""
-    read = cast(Callable[[], Event], yaml.CSafeLoader(text).get_event)
-    rest = _NEVER
+    """Yield the start and end of each scalar, followed by a sentinel span.
+
+    The sentinel starts at the first syntax error, or past the end of the file if there is none.
+    """
+    next_event = cast(Callable[[], Event], yaml.CSafeLoader(text).get_event)
+    sentinel_start = _NEVER
     try:
-        while not isinstance(event := read(), StreamEndEvent):
+        while not isinstance(event := next_event(), StreamEndEvent):
             start, end = event.start_mark, event.end_mark
             if isinstance(event, ScalarEvent) and start and end:
                 yield (start.line, start.column), (end.line, end.column)
     except yaml.MarkedYAMLError as error:
-        is_inside = isinstance(error, ScannerError)  # of a quoted scalar without an end, the mark is where it begins
-        mark = (error.context_mark if is_inside else None) or error.problem_mark
-        rest = (mark.line, mark.column) if mark else (0, 0)
-    yield rest, _NEVER
+        is_scanner_error = isinstance(error, ScannerError)  # for an unclosed quote, the context mark is its start
+        mark = (error.context_mark if is_scanner_error else None) or error.problem_mark
+        sentinel_start = (mark.line, mark.column) if mark else (0, 0)
+    yield sentinel_start, _NEVER
 
 
 def text_of_untrusted(source: str | bytes) -> str:
-    """The text of a file. Raises YamlProblem where it is too long, empty, or no text."""
+    """Return the text of a file. Raise YamlProblem if it is too large, empty, or not printable UTF-8."""
     data = source.encode("utf-8", "surrogatepass") if isinstance(source, str) else source
     if len(data) > FILE_BYTES_MAX:
-        raise YamlProblem(f"The file has {len(data)} bytes; the limit is {FILE_BYTES_MAX}", START)
+        raise YamlProblem(f"the file is {len(data)} bytes; the limit is {FILE_BYTES_MAX}", START)
     text = (source if isinstance(source, str) else _decoded(source)).removeprefix("\ufeff")
     unprintable = _UNPRINTABLE.search(text)
     if unprintable:
-        asked = (
-            "text in UTF-16, to be saved as UTF-8" if unprintable[0] == "\0" and "\0" in text[:4] else "a binary file"
-        )
-        message = f"The character U+{ord(unprintable[0]):04X} is not allowed in YAML: is this {asked}?"
+        advice = "UTF-16; save it as UTF-8" if unprintable[0] == "\0" and "\0" in text[:4] else "binary"
+        message = f"the character U+{ord(unprintable[0]):04X} is not allowed in YAML: the file appears to be {advice}"
         raise YamlProblem(message, position_at(text, unprintable.start()))
     if not text.strip():
-        raise YamlProblem("The file is empty", START)
+        raise YamlProblem("the file is empty", START)
     return text
 
 
@@ -88,11 +89,11 @@ def _decoded(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
-        before = data[: error.start].decode()
-        raise YamlProblem("The file is not text in UTF-8", position_at(before, len(before))) from None
+        valid_prefix = data[: error.start].decode()
+        raise YamlProblem("the file is not valid UTF-8", position_at(valid_prefix, len(valid_prefix))) from None
 
 
 def position_at(text: str, offset: int) -> Position:
-    """The place of the character at `offset`."""
+    """Return the line and column of the character at `offset`."""
     lines = LINE_BREAK.split(text[:offset])
     return Position(len(lines), len(lines[-1]) + 1)

@@ -1,4 +1,4 @@
-"""Evaluates GitHub's expressions, such as `github.ref == 'refs/heads/main'`. Knows no jobs or runs."""
+"""Evaluate GitHub expressions such as `github.ref == 'refs/heads/main'`, independently of jobs and runs."""
 
 from coterie_protocols.workflow.expressions.evaluator import condition, evaluate
 from coterie_protocols.workflow.expressions.functions import Function

@@ -1,4 +1,4 @@
-"""Computes the value of an expression from contexts and functions."""
+"""Evaluate a parsed expression against contexts and functions."""
 
 import math
 from collections.abc import Mapping
@@ -42,10 +42,10 @@ def evaluate(
     contexts: Mapping[str, Json],
     functions: Mapping[str, Function] = NO_FUNCTIONS,
 ) -> Json:
-    """The value of an expression, given without `${{ }}`.
+    """Evaluate an expression, written without `${{ }}`. Raise ExpressionError if it fails.
 
-    `functions` supplies what depends on the job: success, failure, always, cancelled, hashFiles; names ignore case.
-    A known context that is not supplied is null. Raises ExpressionError.
+    `functions` supplies the job-dependent functions: success, failure, always, cancelled and hashFiles. Their names are
+    case-insensitive. A valid context that is missing from `contexts` evaluates to null.
     """
     if isinstance(expression, str):
         expression = parse_expression(expression, CONTEXTS.union(name.lower() for name in contexts))
@@ -59,9 +59,9 @@ def condition(
     contexts: Mapping[str, Json],
     functions: Mapping[str, Function],
 ) -> bool:
-    """Evaluates an `if`; without a status function in its tree it also asks for `success()`.
+    """Evaluate an `if` condition. Unless it calls a status function, `success()` must also be true.
 
-    `source` is an expression without `${{ }}`; None and the empty string ask for success alone.
+    `source` is an expression without `${{ }}`. None and the empty string are equivalent to `success()`.
     """
     expression = parse_expression(source or "", CONTEXTS.union(name.lower() for name in contexts))
     if expression.tree is None:
@@ -108,19 +108,20 @@ class _Evaluator:
 
     def _compare(self, node: Compare) -> Json:
         chain = [node]
-        while isinstance(chain[-1].left, Compare):  # no limit of depth holds for `a == b == c == …`
+        # iterative, because the depth limit does not apply to `a == b == c == …`.
+        while isinstance(chain[-1].left, Compare):
             chain.append(chain[-1].left)
         value = self.value(chain[-1].left)
-        for link in reversed(chain):
-            value = _compared(link.sign, value, self.value(link.right))
+        for comparison in reversed(chain):
+            value = _compared(comparison.sign, value, self.value(comparison.right))
         return value
 
     def _logical(self, node: Logical) -> Json:
-        decides = node.sign == "||"
+        short_circuit_value = node.sign == "||"
         result: Json = None
         for operand in node.operands:
             result = self.value(operand)
-            if to_boolean(result) is decides:
+            if to_boolean(result) is short_circuit_value:
                 break
         return result
 
@@ -129,22 +130,24 @@ class _Evaluator:
             return self._case(node)
         function = self._functions.get(node.name) or BUILT_IN.get(node.name)
         if function is None:
-            raise ExpressionError("evaluation", f"The function '{node.name}' is not available here", node.offset)
+            raise ExpressionError(
+                "evaluation", f"the function '{node.name}' is not available in this context", node.offset
+            )
         return function(*(self.value(argument) for argument in node.arguments))
 
     def _case(self, node: ExpressionCall) -> Json:
         *pairs, default = node.arguments
         for predicate, value in zip(pairs[::2], pairs[1::2], strict=True):
-            holds = self.value(predicate)
-            if not isinstance(holds, bool):
+            is_true = self.value(predicate)
+            if not isinstance(is_true, bool):
                 raise ExpressionError("evaluation", "case predicate must evaluate to a boolean value", node.offset)
-            if holds:
+            if is_true:
                 return self.value(value)
         return self.value(default)
 
 
-def _compared(sign: CompareSign, left: Json, right: Json) -> bool:
-    match sign:
+def _compared(operator: CompareSign, left: Json, right: Json) -> bool:
+    match operator:
         case "==":
             return equals(left, right)
         case "!=":
@@ -158,13 +161,13 @@ def _compared(sign: CompareSign, left: Json, right: Json) -> bool:
         case ">=":
             return equals(left, right) or less(right, left)
         case _:
-            assert_never(sign)
+            assert_never(operator)
 
 
 def _item(target: Json, index: Json) -> Json:
     if isinstance(target, FilteredArray):
-        found = [_lookup(one, index) for one in target]
-        return FilteredArray(value for present, value in found if present)
+        lookups = [_lookup(element, index) for element in target]
+        return FilteredArray(value for present, value in lookups if present)
     return _lookup(target, index)[1]
 
 
@@ -173,15 +176,15 @@ def _lookup(target: Json, index: Json) -> tuple[bool, Json]:
         return member(target, to_text(index)) if is_primitive(index) else (False, None)
     if not isinstance(target, list):
         return False, None
-    place = to_number(index)
-    if not 0 <= place < len(target):
+    position = to_number(index)
+    if not 0 <= position < len(target):
         return False, None
-    return True, target[math.floor(place)]
+    return True, target[math.floor(position)]
 
 
 def _filtered(target: Json) -> FilteredArray:
     if isinstance(target, FilteredArray):
-        return FilteredArray(item for one in target for item in _filtered_items(one))
+        return FilteredArray(item for element in target for item in _filtered_items(element))
     return FilteredArray(_filtered_items(target))
 
 

@@ -16,7 +16,7 @@ from coterie_protocols.workflow.expressions.values import (
 from coterie_protocols.workflow.model import Json
 
 Function = Callable[..., Json]
-"""Takes the evaluated arguments, one by one."""
+"""An expression function. It receives its evaluated arguments as positional arguments."""
 
 ARGUMENTS_MAX: Final = 255
 JSON_DEPTH_MAX: Final = 100
@@ -26,37 +26,40 @@ _quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def contains(search: Json, item: Json) -> bool:
-    """True where the array holds an item equal to `item`, or the text of `search` that of `item`, ignoring case."""
+    """Return whether the array `search` has an element equal to `item`, or the string `search` contains `item`.
+
+    Strings are compared case-insensitively.
+    """
     if isinstance(search, list):
-        return any(equals(item, one) for one in search)
+        return any(equals(item, element) for element in search)
     return is_primitive(search) and is_primitive(item) and fold(to_text(item)) in fold(to_text(search))
 
 
 def starts_with(text: Json, prefix: Json) -> bool:
-    """True where the one text begins with the other, ignoring case."""
+    """Return whether `text` starts with `prefix`, ignoring case."""
     return is_primitive(text) and is_primitive(prefix) and fold(to_text(text)).startswith(fold(to_text(prefix)))
 
 
 def ends_with(text: Json, suffix: Json) -> bool:
-    """True where the one text ends with the other, ignoring case."""
+    """Return whether `text` ends with `suffix`, ignoring case."""
     return is_primitive(text) and is_primitive(suffix) and fold(to_text(text)).endswith(fold(to_text(suffix)))
 
 
 def format_text(template: Json, *arguments: Json) -> str:
-    """The template with `{0}`, `{1}`, … replaced; `{{` and `}}` stand for single braces."""
+    """Replace `{0}`, `{1}`, … in the template with the arguments. `{{` and `}}` are escaped braces."""
     text = to_text(template)
     parts: list[str] = []
-    at = total = 0
-    while at < len(text):
-        brace = _next_brace(text, at)
-        parts.append(text[at:brace])
+    offset = total = 0
+    while offset < len(text):
+        brace = _next_brace(text, offset)
+        parts.append(text[offset:brace])
         if brace == len(text):
             break
         if text[brace : brace + 2] in ("{{", "}}"):
             parts.append(text[brace])
-            at = brace + 2
+            offset = brace + 2
         else:
-            index, at = _placeholder(text, brace)
+            index, offset = _placeholder(text, brace)
             if index >= len(arguments):
                 message = f"The following format string references more arguments than were supplied: {text}"
                 raise ExpressionError("evaluation", message)
@@ -66,13 +69,13 @@ def format_text(template: Json, *arguments: Json) -> str:
     return "".join(parts)
 
 
-def _next_brace(text: str, at: int) -> int:
-    found = [place for place in (text.find("{", at), text.find("}", at)) if place >= 0]
-    return min(found, default=len(text))
+def _next_brace(text: str, offset: int) -> int:
+    positions = [position for position in (text.find("{", offset), text.find("}", offset)) if position >= 0]
+    return min(positions, default=len(text))
 
 
 def _placeholder(text: str, brace: int) -> tuple[int, int]:
-    """The argument that `{n}` at `brace` names, and where the text goes on."""
+    """Parse the `{n}` at offset `brace`. Return the argument index and the offset that follows the placeholder."""
     match = _INDEX.match(text, brace + 1)
     if text[brace] != "{" or match is None or text[match.end() : match.end() + 1] != "}" or len(match[0]) > 3:
         raise ExpressionError("evaluation", f"The following format string is invalid: {text}")
@@ -80,27 +83,27 @@ def _placeholder(text: str, brace: int) -> tuple[int, int]:
 
 
 def join(items: Json, separator: Json = ",") -> str:
-    """The texts of an array's items with a separator between them; a single value is its own text."""
+    """Join the elements of an array with a separator. A primitive value is converted to a string."""
     if not isinstance(items, list):
         return to_text(items) if is_primitive(items) else ""
-    between = to_text(separator) if is_primitive(separator) else ","
-    texts = [to_text(item) for item in items]
-    bounded(sum(map(len, texts)) + len(between) * len(texts))
-    return between.join(texts)
+    delimiter = to_text(separator) if is_primitive(separator) else ","
+    strings = [to_text(item) for item in items]
+    bounded(sum(map(len, strings)) + len(delimiter) * len(strings))
+    return delimiter.join(strings)
 
 
 def to_json(value: Json) -> str:
-    """The value as JSON, indented by two spaces; numbers have 15 digits, as wherever an expression shows them."""
+    """Format a value as JSON, indented by two spaces. Numbers have 15 significant digits, as in all expressions."""
     try:
         text = "".join(_json(value, "\n"))
     except RecursionError:
-        raise ExpressionError("evaluation", "The value is nested too deeply for toJSON") from None
+        raise ExpressionError("evaluation", "the value is nested too deeply for toJSON") from None
     bounded(len(text))
     return text
 
 
-def _json(value: Json, line: str) -> Iterator[str]:
-    """The parts of the text; `line` begins a new one with the indent of the value."""
+def _json(value: Json, newline: str) -> Iterator[str]:
+    """Yield the JSON text of a value in chunks. `newline` is a line break followed by the value's indentation."""
     if isinstance(value, str):
         yield _quoted(value)
     elif not isinstance(value, list | dict):
@@ -108,46 +111,48 @@ def _json(value: Json, line: str) -> Iterator[str]:
     elif not value:
         yield "[]" if isinstance(value, list) else "{}"
     else:
-        brackets, before, inner = ("[]" if isinstance(value, list) else "{}"), "", line + "  "
+        brackets, separator, inner_newline = ("[]" if isinstance(value, list) else "{}"), "", newline + "  "
         yield brackets[0]
         for key, item in value.items() if isinstance(value, dict) else ((None, item) for item in value):
-            yield before + inner if key is None else f"{before}{inner}{_quoted(key)}: "
-            yield from _json(item, inner)
-            before = ","
-        yield line + brackets[1]
+            yield separator + inner_newline if key is None else f"{separator}{inner_newline}{_quoted(key)}: "
+            yield from _json(item, inner_newline)
+            separator = ","
+        yield newline + brackets[1]
 
 
 def from_json(text: Json) -> Json:
-    """The value that a JSON text spells; of keys that differ only in case the first counts."""
+    """Parse a JSON string. If several keys differ only in case, the first one wins."""
     source = to_text(text)
     if not source.strip():
-        raise ExpressionError("evaluation", "empty input: fromJSON was given no text, as where an output was not set")
+        raise ExpressionError(
+            "evaluation", "empty input: fromJSON received an empty string, possibly from an output that was not set"
+        )
     try:
         value = cast(Json, json.loads(source, object_pairs_hook=_object, parse_constant=_no_constant))
     except (ValueError, RecursionError):
         raise ExpressionError("evaluation", "Error parsing JSON when evaluating fromJson") from None
     if not _is_shallow(value):
-        raise ExpressionError("evaluation", f"The JSON is nested more than {JSON_DEPTH_MAX} deep")
+        raise ExpressionError("evaluation", f"the JSON is nested more than {JSON_DEPTH_MAX} levels deep")
     return value
 
 
 def _is_shallow(value: Json) -> bool:
     level = [value]
     for _ in range(JSON_DEPTH_MAX):
-        below: list[Json] = []
+        children: list[Json] = []
         for item in level:
             if isinstance(item, list):
-                below.extend(item)
+                children.extend(item)
             elif isinstance(item, dict):
-                below.extend(item.values())
-        if not below:
+                children.extend(item.values())
+        if not children:
             return True
-        level = below
+        level = children
     return False
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def _object(pairs: list[tuple[str, Json]]) -> dict[str, Json]:
@@ -171,7 +176,10 @@ ARITIES: Final[Mapping[str, tuple[int, int]]] = {
     "tojson": (1, 1),
     "case": (3, ARGUMENTS_MAX),
 }
-"""The built-in functions with their least and most argument counts. `case` is the evaluator's, as it is lazy."""
+"""The minimum and maximum argument counts of the built-in functions.
+
+`case` is implemented in the evaluator, because it evaluates its arguments lazily.
+"""
 
 BUILT_IN: Final[Mapping[str, Function]] = {
     "contains": contains,

@@ -1,4 +1,4 @@
-"""Cuts the source of an expression into tokens."""
+"""Split the source of an expression into tokens."""
 
 import math
 from enum import Enum
@@ -10,7 +10,7 @@ SOURCE_CHARS_MAX: Final = 21_000
 
 
 class TokenKind(Enum):
-    """The kinds of tokens; the value of a sign is its spelling."""
+    """A token type. For operators and punctuation, the value is the token's text."""
 
     LEFT_PAREN = "("
     RIGHT_PAREN = ")"
@@ -34,7 +34,7 @@ class TokenKind(Enum):
 
 
 class ExpressionToken(NamedTuple):
-    """One word of an expression; `offset` is where it begins in the source, from 0."""
+    """A token of an expression. `offset` is its zero-based position in the source."""
 
     kind: TokenKind
     text: str
@@ -58,7 +58,10 @@ _KEYWORDS: Final[dict[str, bool | float | None]] = {
 
 
 def tokens_of(source: str) -> list[ExpressionToken]:
-    """The tokens of `source`, an END token last. Raises ExpressionError of kind lexing, or parsing when too long."""
+    """Return the tokens of `source`, followed by an END token.
+
+    Raise ExpressionError of kind `lexing` for an invalid token, and of kind `parsing` if the source is too long.
+    """
     if len(source) > SOURCE_CHARS_MAX:
         raise ExpressionError("parsing", f"Exceeded max expression length {SOURCE_CHARS_MAX}")
     tokens: list[ExpressionToken] = []
@@ -74,26 +77,26 @@ def tokens_of(source: str) -> list[ExpressionToken]:
     return tokens
 
 
-def _token_at(source: str, offset: int, before: TokenKind) -> ExpressionToken:
+def _token_at(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
     character = source[offset]
     if character == "'":
         return _string(source, offset)
-    if character in _DIGITS or character in "+-" or (character == "." and before not in _AFTER_A_VALUE):
+    if character in _DIGITS or character in "+-" or (character == "." and previous_kind not in _AFTER_A_VALUE):
         return _number(source, offset)
-    sign = source[offset : offset + 2]
-    if sign in _SIGNS:
-        return ExpressionToken(_SIGNS[sign], sign, offset)
+    operator = source[offset : offset + 2]
+    if operator in _SIGNS:
+        return ExpressionToken(_SIGNS[operator], operator, offset)
     if character in _SIGNS:
         return ExpressionToken(_SIGNS[character], character, offset)
-    return _name(source, offset, before)
+    return _name(source, offset, previous_kind)
 
 
-def _word_end(source: str, offset: int, joins: str = "") -> int:
-    """The end of the word that begins at `offset`: the next boundary character that is not in `joins`."""
+def _word_end(source: str, offset: int, allowed: str = "") -> int:
+    """Return the offset of the next whitespace or boundary character. Characters in `allowed` do not end a word."""
     end = offset + 1
     while end < len(source):
         character = source[end]
-        if (character in _BOUNDARIES and character not in joins) or character.isspace():
+        if (character in _BOUNDARIES and character not in allowed) or character.isspace():
             break
         end += 1
     return end
@@ -120,9 +123,9 @@ def _string(source: str, offset: int) -> ExpressionToken:
     return ExpressionToken(TokenKind.LITERAL, text, offset, text[1:-1].replace("''", "'"))
 
 
-def _name(source: str, offset: int, before: TokenKind) -> ExpressionToken:
+def _name(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
     text = source[offset : _word_end(source, offset)]
-    if text in _KEYWORDS and before is not TokenKind.DOT:
+    if text in _KEYWORDS and previous_kind is not TokenKind.DOT:
         return ExpressionToken(TokenKind.LITERAL, text, offset, _KEYWORDS[text])
     if text[0] not in _LETTERS or not _NAME_CHARACTERS.issuperset(text):
         raise located("lexing", "Unexpected symbol", text, offset, source)

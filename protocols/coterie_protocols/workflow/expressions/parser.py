@@ -1,4 +1,4 @@
-"""Reads the tree of an expression by recursive descent, with GitHub's limits and messages."""
+"""A recursive descent parser for expressions, with GitHub's limits and error messages."""
 
 from collections.abc import Collection, Mapping
 from functools import lru_cache
@@ -23,7 +23,7 @@ from coterie_protocols.workflow.expressions.values import ExpressionError, locat
 
 DEPTH_MAX: Final = 50
 PARSED_MAX: Final = 4096
-"""The number of parsed expressions that are remembered: a matrix evaluates the same few again and again."""
+"""The size of the cache of parsed expressions. A matrix evaluates the same few expressions many times."""
 
 Arity = tuple[int, int]
 
@@ -50,7 +50,7 @@ HOST_FUNCTIONS: Final[Mapping[str, Arity]] = {
     "cancelled": (0, 0),
     "hashfiles": (1, ARGUMENTS_MAX),
 }
-"""Functions that whoever evaluates must supply, as they ask about the job and its files."""
+"""The functions that the caller must supply, because they depend on the job and its files."""
 
 _EQUALITIES: Final = frozenset({TokenKind.EQUAL, TokenKind.NOT_EQUAL})
 _ORDERS: Final = frozenset({TokenKind.LESS, TokenKind.LESS_EQUAL, TokenKind.GREATER, TokenKind.GREATER_EQUAL})
@@ -61,10 +61,11 @@ def parse_expression(
     contexts: Collection[str] = CONTEXTS,
     functions: Mapping[str, Arity] = HOST_FUNCTIONS,
 ) -> Expression:
-    """The tree of `source`, given without `${{ }}`.
+    """Parse an expression, written without `${{ }}`.
 
-    `contexts` are the named values that may occur, `functions` those beyond the built-in ones with their least and
-    most argument counts; both are named in lower case. Raises ExpressionError of kind lexing or parsing.
+    `contexts` lists the allowed contexts. `functions` maps the allowed functions, in addition to the built-in ones, to
+    their minimum and maximum argument counts. All names are in lower case. Raise ExpressionError of kind `lexing` or
+    `parsing` if the expression is invalid.
     """
     return _parse(source, frozenset(contexts), tuple(sorted(functions.items())))
 
@@ -75,14 +76,14 @@ def _parse(source: str, contexts: frozenset[str], functions: tuple[tuple[str, Ar
 
 
 class _Parser:
-    __slots__ = ("_at", "_contexts", "_depth", "_functions", "_source", "_tokens")
+    __slots__ = ("_contexts", "_depth", "_functions", "_index", "_source", "_tokens")
 
     def __init__(self, source: str, contexts: frozenset[str], functions: Mapping[str, Arity]) -> None:
         self._source = source
         self._tokens = tokens_of(source)
         self._contexts = contexts
         self._functions = functions
-        self._at = 0
+        self._index = 0
         self._depth = 0
 
     def parse(self) -> Expression:
@@ -94,17 +95,17 @@ class _Parser:
         return Expression(self._source, tree)
 
     def _peek(self) -> ExpressionToken:
-        return self._tokens[self._at]
+        return self._tokens[self._index]
 
     def _next(self) -> ExpressionToken:
-        token = self._tokens[self._at]
-        self._at += 1
+        token = self._tokens[self._index]
+        self._index += 1
         return token
 
     def _match(self, kind: TokenKind) -> bool:
-        found = self._peek().kind is kind
-        self._at += found
-        return found
+        matched = self._peek().kind is kind
+        self._index += matched
+        return matched
 
     def _expect(self, kind: TokenKind) -> None:
         if not self._match(kind):
@@ -114,7 +115,7 @@ class _Parser:
         token = self._peek()
         if token.kind is not TokenKind.END:
             return located("parsing", "Unexpected symbol", token.text, token.offset, self._source)
-        last = self._tokens[self._at - 1]
+        last = self._tokens[self._index - 1]
         return located("parsing", "Unexpected end of expression", last.text, last.offset, self._source)
 
     def _deeper(self) -> None:
@@ -153,15 +154,15 @@ class _Parser:
     def _equality(self) -> Node:
         node = self._order()
         while self._peek().kind in _EQUALITIES:
-            sign = cast(CompareSign, self._next().text)
-            node = Compare(sign, node, self._order())
+            operator = cast(CompareSign, self._next().text)
+            node = Compare(operator, node, self._order())
         return node
 
     def _order(self) -> Node:
         node = self._unary()
         while self._peek().kind in _ORDERS:
-            sign = cast(CompareSign, self._next().text)
-            node = Compare(sign, node, self._unary())
+            operator = cast(CompareSign, self._next().text)
+            node = Compare(operator, node, self._unary())
         return node
 
     def _unary(self) -> Node:
@@ -199,7 +200,7 @@ class _Parser:
         return Index(target, Constant(self._next().text))
 
     def _primary(self) -> tuple[Node, bool]:
-        """A value, and whether `.` or `[` may follow it."""
+        """Parse a primary expression. Return its node and whether `.` or `[` can follow it."""
         token = self._peek()
         if self._match(TokenKind.LITERAL):
             return Constant(token.value), False

@@ -1,4 +1,4 @@
-"""The tree of an expression, and questions about what occurs in it."""
+"""The syntax tree of an expression, and functions that inspect it."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ class Constant:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A named value such as `github`; `name` as written."""
+    """A reference to a context such as `github`. `name` has its original case."""
 
     name: str
     offset: int
@@ -48,7 +48,7 @@ class Not:
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """A comparison; a chain of them associates to the left."""
+    """A comparison. Comparisons are left-associative."""
 
     sign: CompareSign
     left: "Node"
@@ -57,7 +57,7 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Logical:
-    """`a && b && …` or `a || b || …`: yields the operand that decides."""
+    """`a && b && …` or `a || b || …`, which evaluates to the last operand that had to be evaluated."""
 
     sign: Literal["&&", "||"]
     operands: tuple["Node", ...]
@@ -77,14 +77,14 @@ Node = Constant | Context | Index | Filter | Not | Compare | Logical | Expressio
 
 @dataclass(frozen=True, slots=True)
 class Expression:
-    """A parsed expression. `tree` is None for one that holds nothing, which evaluates to null."""
+    """A parsed expression. `tree` is None for an empty expression, which evaluates to null."""
 
     source: str
     tree: Node | None
 
 
 def walk(node: Node | None) -> Iterator[Node]:
-    """`node` and all nodes below it."""
+    """Yield `node` and all of its descendants."""
     pending = [] if node is None else [node]
     while pending:
         current = pending.pop()
@@ -113,15 +113,15 @@ def _children(node: Node) -> tuple[Node, ...]:
 
 
 def contexts_used(expression: Expression) -> frozenset[str]:
-    """The named values that the expression reads, in lower case."""
+    """Return the lower-case names of the contexts that the expression reads."""
     return frozenset(node.name.lower() for node in walk(expression.tree) if isinstance(node, Context))
 
 
 def functions_used(expression: Expression) -> frozenset[str]:
-    """The functions that the expression calls, in lower case."""
+    """Return the lower-case names of the functions that the expression calls."""
     return frozenset(node.name for node in walk(expression.tree) if isinstance(node, ExpressionCall))
 
 
 def has_status_function(expression: Expression) -> bool:
-    """True where success, failure, cancelled or always is called anywhere in the tree."""
+    """Return whether the expression calls success, failure, cancelled or always."""
     return not STATUS_FUNCTIONS.isdisjoint(functions_used(expression))

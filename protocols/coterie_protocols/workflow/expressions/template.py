@@ -1,4 +1,4 @@
-"""Texts with `${{ … }}` in them."""
+"""Parse and evaluate templates: strings that contain `${{ … }}` expressions."""
 
 import re
 from collections.abc import Mapping
@@ -14,16 +14,18 @@ OPEN: Final = "${{"
 CLOSE: Final = "}}"
 INSERT: Final = "insert"
 INSERT_KEY: Final = "${{ insert }}"
-"""The key whose value, a map, takes its place among the entries."""
+"""The mapping key whose value is merged into the enclosing mapping."""
 _UP_TO_CLOSE: Final = re.compile(r"[^'}]*(?:(?:'[^']*'|}(?!}))[^'}]*)*(?=}})")
-"""Each text fits in one way alone, so that there is little to try again. Possessive repeats (`*+`) would say so, but
-match wrongly before Python 3.11.5."""
+"""Matches an expression up to its closing `}}`. The pattern is unambiguous, which keeps backtracking cheap.
+
+Possessive quantifiers (`*+`) would prevent backtracking, but they match incorrectly before Python 3.11.5.
+"""
 TEMPLATES_MAX: Final = 1024
-"""The number of cut templates that are remembered."""
+"""The size of the cache of split templates."""
 
 
 class TemplatePart(NamedTuple):
-    """A stretch of plain text, or the source of one expression; `offset` is where it begins in the template."""
+    """A segment of literal text, or the source of one expression. `offset` is its position in the template."""
 
     text: str
     is_expression: bool
@@ -32,32 +34,32 @@ class TemplatePart(NamedTuple):
 
 @lru_cache(maxsize=TEMPLATES_MAX)
 def parts_of(template: str) -> tuple[TemplatePart, ...]:
-    """The template cut into text and expressions; `}}` within a string literal does not close an expression.
+    """Split a template into literal text and expressions. `}}` in a string literal does not close an expression.
 
-    Raises ExpressionError for an expression that is empty or not closed.
+    Raise ExpressionError if an expression is empty or not closed.
     """
     parts: list[TemplatePart] = []
-    at = 0
-    while (start := template.find(OPEN, at)) >= 0:
-        if start > at:
-            parts.append(TemplatePart(template[at:start], False, at))
+    offset = 0
+    while (start := template.find(OPEN, offset)) >= 0:
+        if start > offset:
+            parts.append(TemplatePart(template[offset:start], False, offset))
         end = _close_of(template, start)
         source = template[start + len(OPEN) : end]
         stripped = source.strip()
         if not stripped:
             raise ExpressionError("parsing", "An expression was expected", start)
         parts.append(TemplatePart(stripped, True, start + len(OPEN) + source.index(stripped[0])))
-        at = end + len(CLOSE)
-    if at < len(template):
-        parts.append(TemplatePart(template[at:], False, at))
+        offset = end + len(CLOSE)
+    if offset < len(template):
+        parts.append(TemplatePart(template[offset:], False, offset))
     return tuple(parts)
 
 
 def _close_of(template: str, start: int) -> int:
-    """Finds the `}}` that ends the expression at `start`."""
-    closed = _UP_TO_CLOSE.match(template, start + len(OPEN))
-    if closed:
-        return closed.end()
+    """Return the offset of the `}}` that closes the expression at `start`."""
+    match = _UP_TO_CLOSE.match(template, start + len(OPEN))
+    if match:
+        return match.end()
     raise ExpressionError(
         "parsing",
         "The expression is not closed. An unescaped ${{ sequence was found, but the closing }} sequence was not found.",
@@ -66,7 +68,10 @@ def _close_of(template: str, start: int) -> int:
 
 
 def whole_expression(template: str) -> str | None:
-    """The source of the one expression that the template consists of, without a blank around it; None otherwise."""
+    """Return the expression's source if the template is a single expression with nothing around it, or else None.
+
+    Whitespace outside the braces counts as text.
+    """
     if OPEN not in template:
         return None
     parts = parts_of(template)
@@ -76,7 +81,10 @@ def whole_expression(template: str) -> str | None:
 def evaluate_template(
     template: str, contexts: Mapping[str, Json], functions: Mapping[str, Function] = NO_FUNCTIONS
 ) -> Json:
-    """The value of a template: any type where it is one whole expression, else a string. Raises ExpressionError."""
+    """Evaluate a template. Raise ExpressionError if it fails.
+
+    The result can have any type if the template is a single expression. Otherwise it is a string.
+    """
     if OPEN not in template:
         return template
     source = whole_expression(template)
@@ -84,36 +92,36 @@ def evaluate_template(
 
 
 def interpolate(template: str, contexts: Mapping[str, Json], functions: Mapping[str, Function] = NO_FUNCTIONS) -> str:
-    """The template with every expression replaced by its value as text. Raises ExpressionError."""
+    """Replace each expression in the template with its string value. Raise ExpressionError if one fails."""
     if OPEN not in template:
         return template
-    texts: list[str] = []
+    chunks: list[str] = []
     for part in parts_of(template):
-        texts.append(to_text(evaluate(part.text, contexts, functions)) if part.is_expression else part.text)
-    bounded(sum(map(len, texts)))
-    return "".join(texts)
+        chunks.append(to_text(evaluate(part.text, contexts, functions)) if part.is_expression else part.text)
+    bounded(sum(map(len, chunks)))
+    return "".join(chunks)
 
 
 def evaluate_templates(
     templates: Mapping[str, str], contexts: Mapping[str, Json], functions: Mapping[str, Function] = NO_FUNCTIONS
 ) -> dict[str, str]:
-    """A map of texts, as `env` and `with` are, with its expressions evaluated, also in keys. Raises ExpressionError."""
-    texts: dict[str, str] = {}
+    """Evaluate the keys and values of a string mapping such as `env` or `with`. Raise ExpressionError if one fails."""
+    evaluated: dict[str, str] = {}
     for key, template in templates.items():
         if key == INSERT_KEY:
             value = evaluate_template(template, contexts, functions)
             if not isinstance(value, dict):
                 raise ExpressionError("evaluation", "A mapping was expected")
-            texts.update({name: to_text(item) for name, item in value.items()})
+            evaluated.update({name: to_text(item) for name, item in value.items()})
         else:
-            texts[interpolate(key, contexts, functions)] = interpolate(template, contexts, functions)
-    return texts
+            evaluated[interpolate(key, contexts, functions)] = interpolate(template, contexts, functions)
+    return evaluated
 
 
 def condition_source(text: str) -> str:
-    """The expression that an `if` stands for: `${{ }}` around the whole is optional.
+    """Return the expression of an `if` value, for which the surrounding `${{ }}` is optional.
 
-    A mixture of text and expressions is a format string, hence true whenever it is not empty; GitHub does the same.
+    As on GitHub, a mixture of text and expressions becomes a format string, which is true unless it is empty.
     """
     if OPEN not in text:
         return text.strip()
@@ -122,7 +130,7 @@ def condition_source(text: str) -> str:
 
 
 def format_source(template: str) -> str:
-    """The template as one `format('…', …)` expression."""
+    """Convert a template to an equivalent `format('…', …)` expression."""
     pattern: list[str] = []
     arguments: list[str] = []
     for part in parts_of(template):

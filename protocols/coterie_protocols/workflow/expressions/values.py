@@ -1,7 +1,8 @@
-"""The values of expressions, how one type becomes another, and the faults of expressions in GitHub's words.
+"""Expression values, type coercion, and expression errors with GitHub's messages.
 
-Values are plain JSON values of Python; numbers are doubles to an expression, whether they are held as int or float.
-Source of the rules: docs.github.com, "Evaluate expressions in workflows and actions", and GitHub's own test data.
+Values are plain Python JSON values. Expressions treat all numbers as doubles, whether they are stored as int or float.
+
+Sources: docs.github.com, "Evaluate expressions in workflows and actions", and GitHub's test data.
 """
 
 import math
@@ -15,7 +16,7 @@ from coterie_protocols.workflow.model import Json
 ErrorKind = Literal["lexing", "parsing", "evaluation"]
 
 RESULT_CHARS_MAX: Final = 10 * 1024 * 1024
-"""The length of a text that an expression may build; nested `format` calls double it with every level."""
+"""The maximum length of a string that an expression can build. Nested `format` calls can double it at each level."""
 
 _DECIMAL = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _HEX = re.compile(r"0x[0-9a-fA-F]+")
@@ -25,10 +26,10 @@ _DIGITS = 15
 
 
 class ExpressionError(UserError):
-    """An expression that cannot be read or evaluated.
+    """An error in parsing or evaluating an expression.
 
-    `kind` says in which phase it failed; `offset` counts characters from the start of the expression, from 0, and
-    is None where no place is to blame.
+    `kind` is the phase that failed. `offset` is the zero-based position in the expression, or None if the error has no
+    specific position.
     """
 
     code = "expression"
@@ -40,38 +41,38 @@ class ExpressionError(UserError):
         self.offset = offset
 
 
-def located(kind: ErrorKind, what: str, symbol: str, offset: int, source: str) -> ExpressionError:
-    """The error that names a symbol and its place; the place is counted from 1 in the text, as GitHub does."""
-    text = f"{what}: '{symbol}'. Located at position {offset + 1} within expression: {source}"
-    return ExpressionError(kind, text, offset)
+def located(kind: ErrorKind, problem: str, symbol: str, offset: int, source: str) -> ExpressionError:
+    """Build an error that names a symbol and its position. As on GitHub, the position in the message is one-based."""
+    message = f"{problem}: '{symbol}'. Located at position {offset + 1} within expression: {source}"
+    return ExpressionError(kind, message, offset)
 
 
 class FilteredArray(list[Json]):
-    """The result of `.*`: a further `.name` or `[n]` applies to each of its items."""
+    """The result of `.*`. A subsequent `.name` or `[n]` applies to each element."""
 
     __slots__ = ()
 
 
 class CaseSensitive(dict[str, Json]):
-    """An object whose keys are found by their exact spelling; the `env` context is one."""
+    """An object with case-sensitive keys, such as the `env` context."""
 
     __slots__ = ()
 
 
 def is_primitive(value: Json) -> bool:
-    """True for null, booleans, numbers and strings."""
+    """Return whether the value is null, a boolean, a number or a string."""
     return not isinstance(value, list | dict)
 
 
 def to_boolean(value: Json) -> bool:
-    """False for null, false, 0, NaN and the empty string; everything else is true."""
+    """Coerce a value to a boolean. Only null, false, 0, NaN and the empty string are false."""
     if isinstance(value, list | dict):
         return True
     return bool(value) and value == value
 
 
 def to_number(value: Json) -> float:
-    """The double that `value` coerces to; NaN where it does not."""
+    """Coerce a value to a double. Return NaN if it cannot be converted."""
     if value is None:
         return 0.0
     if isinstance(value, bool | int | float):
@@ -80,7 +81,7 @@ def to_number(value: Json) -> float:
 
 
 def parse_number(text: str) -> float:
-    """The double that `text` spells, surrounding blanks aside; '' is 0, what is no number NaN."""
+    """Parse a double, ignoring surrounding whitespace. An empty string gives 0, and an invalid number gives NaN."""
     text = text.strip()
     if not text:
         return 0.0
@@ -101,7 +102,7 @@ def _double(number: float) -> float:
 
 
 def to_text(value: Json) -> str:
-    """The string that `value` coerces to: null is '', objects are 'Object', arrays 'Array'."""
+    """Coerce a value to a string. Null becomes '', an object 'Object', and an array 'Array'."""
     if isinstance(value, str):
         return value
     if value is None:
@@ -114,7 +115,7 @@ def to_text(value: Json) -> str:
 
 
 def number_to_text(number: float) -> str:
-    """The number in .NET's format G15: 15 significant digits, exponents as in 1.5E+18 and 1E-05."""
+    """Format a number like .NET's G15: 15 significant digits, with exponents as in 1.5E+18 and 1E-05."""
     number = _double(number)
     if number == 0:
         return "0"
@@ -127,15 +128,16 @@ def number_to_text(number: float) -> str:
 
 
 def tidy_number(number: float) -> int | float:
-    """An int where the double is a whole number that JSON and Python can show as one."""
-    whole = math.isfinite(number) and number == math.floor(number) and abs(number) < 2**53
-    return int(number) if whole else number
+    """Convert a double to an int if it is a whole number that a double represents exactly."""
+    is_integer = math.isfinite(number) and number == math.floor(number) and abs(number) < 2**53
+    return int(number) if is_integer else number
 
 
 def fold(text: str) -> str:
-    """The key under which two strings are equal ignoring case: upper case, one character for one.
+    """Return the key for case-insensitive comparison, by converting each character to upper case.
 
-    As .NET's OrdinalIgnoreCase: no character grows (ß), and none outside ASCII falls together with one inside (ı, ſ).
+    This matches .NET's OrdinalIgnoreCase: no character expands to several (ß), and no non-ASCII character maps to an
+    ASCII one (ı, ſ).
     """
     if text.isascii():
         return text.upper()
@@ -144,12 +146,15 @@ def fold(text: str) -> str:
 
 def _fold_character(character: str) -> str:
     upper = character.upper()
-    crosses = upper.isascii() and not character.isascii()
-    return character if len(upper) != 1 or crosses else upper
+    becomes_ascii = upper.isascii() and not character.isascii()
+    return character if len(upper) != 1 or becomes_ascii else upper
 
 
 def equals(left: Json, right: Json) -> bool:
-    """GitHub's loose equality: strings ignore case, unlike types become numbers, objects are equal to themselves."""
+    """Compare two values with GitHub's loose equality.
+
+    Strings are compared case-insensitively, and objects and arrays by identity. Other values are coerced to numbers.
+    """
     if isinstance(left, str) and isinstance(right, str):
         return left == right or fold(left) == fold(right)
     if isinstance(left, list | dict) or isinstance(right, list | dict):
@@ -160,19 +165,22 @@ def equals(left: Json, right: Json) -> bool:
 
 
 def less(left: Json, right: Json) -> bool:
-    """True where `left` comes before `right`; never for objects and NaN."""
+    """Return whether `left` is less than `right`. This is always false for objects, arrays and NaN."""
     if isinstance(left, str) and isinstance(right, str):
         return _utf16(fold(left)) < _utf16(fold(right))
     return to_number(left) < to_number(right)
 
 
 def _utf16(text: str) -> bytes:
-    """The bytes by which .NET orders strings: by UTF-16 code unit."""
+    """Return a sort key that orders strings by UTF-16 code unit, as .NET does."""
     return text.encode("utf-16-be", "surrogatepass")
 
 
 def member(container: Mapping[str, Json], name: str) -> tuple[bool, Json]:
-    """Looks up `name`, and tells whether it is there; names ignore case unless the object minds it."""
+    """Return whether `name` is in the container, and its value.
+
+    The lookup is case-insensitive unless the container is `CaseSensitive`.
+    """
     if name in container:
         return True, container[name]
     if isinstance(container, CaseSensitive):
@@ -185,13 +193,15 @@ def member(container: Mapping[str, Json], name: str) -> tuple[bool, Json]:
 
 
 def misfit(value: Json) -> str:
-    """GitHub's words for a value of a kind that cannot stand where it does."""
+    """Return GitHub's error message for a value of the wrong type."""
     if is_primitive(value):
         return f"Unexpected value '{to_text(value)}'"
     return f"A {'sequence' if isinstance(value, list) else 'mapping'} was not expected"
 
 
 def bounded(length: int) -> None:
-    """Refuses a text that has grown beyond RESULT_CHARS_MAX."""
+    """Raise ExpressionError if `length` exceeds RESULT_CHARS_MAX."""
     if length > RESULT_CHARS_MAX:
-        raise ExpressionError("evaluation", f"The expression yields a text of more than {RESULT_CHARS_MAX} characters")
+        raise ExpressionError(
+            "evaluation", f"the result of the expression is longer than {RESULT_CHARS_MAX} characters"
+        )
