@@ -9,6 +9,8 @@ from coterie.cli.render.failed_steps import FailedStep, failures_of
 from coterie.cli.render.formatting import age, ago, count, duration, peer_names, ran_for, seconds_between, short_run
 from coterie.cli.workflow.status import rerun_command
 from coterie.client.calls.client import Client
+from coterie.cluster.diagnosis.failures import find_errors
+from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.formats.documents import JobStepsDocument, MemberDocument, RunDocument
 
 JOBS_SHOWN: Final = 20
@@ -38,18 +40,11 @@ def run_line(run: RunDocument) -> str:
     return f"run {short_run(run['run'])}: {run['status']}, workflow {named(run['workflow'])}, {run['event']}, {time}"
 
 
-def waits_for_people(run: RunDocument) -> bool:
-    """Does nothing of the run go on before somebody approves it?"""
-    jobs = run["jobs"]
-    going_on = any(job["status"] in ("queued", "running") for job in jobs)
-    return run["status"] not in ENDED and not going_on and any(job.get("approvers") for job in jobs)
-
-
 def next_call(run: RunDocument) -> str:
     """Names the call that an agent would make now."""
     name = short_run(run["run"])
     failed = [job["id"] for job in run["jobs"] if job["status"] == "failure"]
-    if waits_for_people(run):
+    if run["status"] not in ENDED and is_waiting_for_approval(run):
         return f"a person has to approve it: coterie workflow approve {name}"
     if any(job["status"] == "running" for job in run["jobs"]):
         return call("wait_for_run", run=name)
@@ -86,12 +81,13 @@ def _failures(failed: Mapping[str, FailedStep]) -> Iterator[str]:
 
 def _annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[str]:
     """Errors that name a file, or say more than why the step failed."""
+    from coterie.cluster.view_parsing import parse_steps  # slow to import, and needed only after a failure
+
     found = [
-        f"{':'.join(str(part) for part in (each['file'], each['line']) if part)} {each['message']}".strip()
-        for job in jobs
-        for step in job["steps"]
-        for each in step["annotations"]
-        if each["level"] == "error" and each["message"] != step["reason"]
+        f"{':'.join(str(part) for part in (error.file, error.line) if part)} {error.message}".strip()
+        for job in parse_steps(jobs)
+        for step in job.steps
+        for error in find_errors(step)
     ]
     if found:
         yield "errors that steps pointed out, quoted:"

@@ -13,12 +13,13 @@ from pydantic import Field
 from coterie.agents.artifact_reading import list_artifacts, read_artifact
 from coterie.agents.log_reading import log_part
 from coterie.agents.quoting import call, named, quoted_text
-from coterie.agents.reports import ENDED, coterie_report, run_line, run_report, waits_for_people
+from coterie.agents.reports import ENDED, coterie_report, run_line, run_report
 from coterie.agents.submitting import Value, submit_workflow
 from coterie.cli.render.formatting import short_run
 from coterie.cli.workflow.explain import explain_run as explain_jobs
 from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
 from coterie.client.calls.client import Client, find_client
+from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.workers import TASK_EVENT
@@ -53,7 +54,7 @@ def wait_for_run(run: Run, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] =
         if found["status"] not in ENDED:
             for event, document in client.events(found["run"], seconds):
                 found = document if event == "run" else found
-                if found["status"] in ENDED or waits_for_people(found) or monotonic() > until:
+                if found["status"] in ENDED or is_waiting_for_approval(found) or monotonic() > until:
                     break
     return run_report(client, found)
 

@@ -1,6 +1,6 @@
 """The last lines of failed steps, shown again where a run ends: among the lines of many jobs they are hard to find."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.log_blocks import lines_of
 from coterie.cli.render.log_text import readable
 from coterie.cli.render.output import paint, show
-from coterie.formats.log_lines import lines_of_step
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.formats.documents import JobStepsDocument, RunDocument, StepDocument
+    from coterie.formats.documents import JobStepsDocument, RunDocument
 
 FAILURE_LINES: Final = 20
 FAILURES_MAX: Final = 8
@@ -41,22 +40,21 @@ def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDo
     """The failed steps of a run of the coterie; `jobs` has its steps. A log that cannot be had now is left out."""
     if "folder" in run:  # it ran in a terminal of its own, which has shown them
         return {}
-    failed = {job["id"] for job in run["jobs"] if job["status"] == "failure"}
-    is_one_log = run["placement"] == "run"
+    from coterie.cluster.diagnosis.failures import diagnose_failure, extract_step_output, find_failed_jobs
+    from coterie.cluster.view_parsing import parse_run, parse_steps  # slow to import, and needed only after a failure
+
+    view, records = parse_run(run), parse_steps(jobs)
+    failed = {job.id: job for job in find_failed_jobs(view)}
     found: dict[str, FailedStep] = {}
-    for job in jobs:
-        step = next((step for step in job["steps"] if step["conclusion"] == "failure"), None)
-        if step is None or job["id"] not in failed or len(found) == FAILURES_MAX:
+    for job in (failed[record.id] for record in records if record.id in failed):
+        failure = diagnose_failure(job, records)
+        if failure.step is None:
             continue
         with suppress(UserError):
-            log = lines_of(client.log(run["run"], job["id"], None, False, -END_BYTES))
-            if lines := _printed(log, step, f"{job['id']} | " if is_one_log else ""):
-                found[job["id"]] = FailedStep(step["name"], lines)
+            log = lines_of(client.log(view.run, job.id, None, False, -END_BYTES))
+            output = map(readable, extract_step_output(view, failure, log))
+            if lines := [f"  {text}" for text in output if text is not None]:
+                found[job.id] = FailedStep(failure.step_name, tuple(lines[-FAILURE_LINES:]))
+        if len(found) == FAILURES_MAX:
+            break
     return found
-
-
-def _printed(log: Iterable[str], step: "StepDocument", prefix: str) -> tuple[str, ...]:
-    """The last lines that the step printed."""
-    lines = lines_of_step(log, step["started_at"], step["ended_at"], prefix)
-    shown = [f"  {text}" for line in lines if (text := readable(line)) is not None]
-    return tuple(shown[-FAILURE_LINES:])

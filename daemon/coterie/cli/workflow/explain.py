@@ -13,7 +13,7 @@ from coterie.cli.render.output import folded, paint, print_json, show, status_si
 from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
-from coterie.cluster.overview.why_waiting import why_skipped, why_waiting
+from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 
 DETAIL_LINES_MAX = 20
@@ -72,13 +72,13 @@ def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument
     tries = f", try {job['attempt']}: an earlier one failed or its peer was lost" if job["attempt"] > 1 else ""
     match job["status"]:
         case "waiting" | "queued":
-            return why_waiting(job, jobs, names)
+            return explain_waiting(job, jobs, names)
         case "running":
             since = f" since {clock_time(job['started_at'])}" if job["started_at"] else ""
             at = f", at step {job['step']!r}" if job["step"] else ""
             return f"runs{where}{since}{at}{tries}"
         case "skipped":
-            return job["reason"] or why_skipped(job, jobs)
+            return explain_skipped(job, jobs)
         case _:
             said = f": {job['reason']}" if job["reason"] else ""
             return f"ended{where}{said}{tries}"

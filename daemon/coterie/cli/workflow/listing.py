@@ -11,6 +11,7 @@ from coterie.cli.render.formatting import age, count, duration, ran_for, seconds
 from coterie.cli.render.output import print_json, print_table, say, status_sign
 from coterie.cli.workflow.targets import executions_of, is_execution
 from coterie.client.calls.client import DaemonNotRunning
+from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 
 
@@ -57,19 +58,13 @@ def _run(run: RunDocument) -> list[str]:
     return [
         short_run(run["run"]),
         "local" if "folder" in run else "run",
-        status_sign("asks" if _waits_for_people(run) else run["status"]),
+        status_sign("asks" if is_waiting_for_approval(run) else run["status"]),
         f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
         run["event"],
         count(len(jobs), "job") if ended == len(jobs) else f"{ended} of {count(len(jobs), 'job')}",
         age(run["submitted_at"]),
         duration(seconds_between(run["submitted_at"], run["ended_at"])),
     ]
-
-
-def _waits_for_people(run: RunDocument) -> bool:
-    """Does nothing of a run go on before somebody approves it?"""
-    going_on = [job for job in run["jobs"] if job["status"] in ("queued", "running")]
-    return not going_on and any(job.get("approvers") for job in run["jobs"])
 
 
 def _execution(execution: ExecutionDocument) -> list[str]:

@@ -23,7 +23,7 @@ from coterie.cli.render.terminal_text import text_alone
 from coterie.cli.workflow.registrations import occasion_in_words
 from coterie.cli.workflow.targets import find_run, is_execution
 from coterie.client.calls.client import Client
-from coterie.cluster.overview.why_waiting import refusals
+from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import listed
 
@@ -96,7 +96,7 @@ def refused_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """The jobs that no member may run, with the reason of each machine; those with the same reasons together."""
     alike = dict[tuple[str, ...], list[str]]()
     for job in run["jobs"]:
-        if reasons := tuple(refusals(job, names)):
+        if reasons := tuple(describe_rejections(job, names)):
             alike.setdefault(reasons, []).append(job["id"])
     for reasons, jobs in alike.items():
         yield f"no member may run {listed(jobs)}:"
