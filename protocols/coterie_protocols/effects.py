@@ -46,7 +46,7 @@ class TellTwin:
 class SendEvents:
     """Stream to `peer` all stored events that are not covered by `have`, then a `SyncDone`.
 
-    `but_old`: without those that others may forget (`Replica.stays`).
+    `but_old`: without those that others may forget (`Persistence.stays`).
     """
 
     peer: PeerId

@@ -105,7 +105,7 @@ async def _run(settings: Settings, key: SigningKey, founding: Founding) -> None:
 
 
 async def _open(settings: Settings, key: SigningKey, founding: Founding, parts: Parts, notify: ServiceNotify) -> None:
-    members, group_keys = parts.peer.replica.state, parts.peer.replica.group_keys
+    replica = parts.peer.replica
     index = BlockIndex(settings.data_dir / "blocks.db")
     with (
         closing(parts.executions),
@@ -118,15 +118,15 @@ async def _open(settings: Settings, key: SigningKey, founding: Founding, parts: 
             parts.executions.opened(),
             open_network(
                 key,
-                replace(network_settings(settings, founding, parts.store), aliases=group_keys.aliases()),
+                replace(network_settings(settings, founding, parts.store), aliases=replica.coterie.aliases()),
                 parts.peer.deliver,
-                server_of(parts.blobs, parts.logs, logs_in(members)),
-                lambda peer: peer in members.members,
+                server_of(parts.blobs, parts.logs, logs_in(replica.runs)),
+                lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),
-                lambda: members.members,
+                lambda: replica.members,
                 parts.store,
                 BlockFiles(parts.blobs, index),
-                group_keys.awaited,
+                replica.coterie.awaited_members,
             ) as network,
         ):
             remember_port(settings, network, parts.store)
@@ -158,7 +158,7 @@ async def _live(
         nursery.start_soon(control, listener, running.daemon, running.services)
         nursery.start_soon(notify.watchdog, lambda: peer.inbox_depth() < settings.inbox_max)
         note_version(settings.data_dir)
-        name = peer.replica.state.coterie_name
+        name = peer.replica.coterie.name
         notify.ready(f"{settings.name} in {name}")
         log.info("ready", peer=key.peer_id, coterie=name, socket=str(settings.socket))
         await stopping.wait()

@@ -82,7 +82,7 @@ def assemble(
     snapshot = SnapshotFile(settings.data_dir, key, store)
     snapshot.load(replica, killed_during)
     gc.freeze()  # history is no garbage, and to look through it again and again takes half a second each time
-    replica.peer_exchange.restore(each.record for each in store.known_peers() if each.record)
+    replica.persistence.restore_peer_records(each.record for each in store.known_peers() if each.record)
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
     launcher, peer_settings = WorkflowLauncher(blobs, key), PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
     checks = SignatureChecks()
@@ -92,7 +92,7 @@ def assemble(
         settings.data_dir / "room.db",
         key.peer_id,
         settings.policy.limits.disk,
-        lambda member: replica.clock.bytes_of[member],  # of the clock of that moment: it may take over another one
+        replica.log.bytes_of,
     )
     return Parts(store, blobs, logs, peer, checks, executions, tracing, isolation, submitters, quotas, snapshot)
 

@@ -23,7 +23,6 @@ from coterie.cluster.singleton_tasks import SharedDuties
 from coterie.cluster.tasks.tasks import Tasks
 from coterie.cluster.triggers.registered import RegisteredWorkflows
 from coterie.cluster.triggers.views import Triggers
-from coterie.cluster.view_building import name_of
 from coterie.dashboard.dashboard import Dashboard
 from coterie.forge.app_key import read_app_key
 from coterie.forge.reporting.reporter import CommitReporting, ReportingSettings
@@ -65,8 +64,8 @@ def assemble_services(
     settings: Settings, key: SigningKey, parts: Parts, network: Libp2pNetwork, stopping: trio.Event
 ) -> RunningServices:
     """Builds them. Raises UserError where a file that the settings name cannot be used."""
-    peer, members = parts.peer, parts.peer.replica.state
-    copies = Copies(parts.blobs, network, lambda: tuple(members.members), peer.believes_in, parts.quotas)
+    peer = parts.peer
+    copies = Copies(parts.blobs, network, lambda: tuple(peer.replica.members), peer.believes_in, parts.quotas)
     inventory = _inventory(settings, parts)
     tidying = _tidying(settings, parts, inventory)
     page = Dashboard(settings.dashboard.address, settings.dashboard.enabled, settings.dashboard.hosts)
@@ -78,7 +77,7 @@ def assemble_services(
     registered = RegisteredWorkflows(peer, parts.blobs, copies, key, daemon.submitter)
     watching = _watching(settings, parts, registered)
     discovery = _discovery(settings, parts, registered, duties, reporting, queues)
-    explainer = Explainer(daemon, partial(name_of, peer.replica))
+    explainer = Explainer(daemon, peer.replica.members.name_of)
     pings = Pings(settings.pings.coterie_target(), settings.pings.schedule_targets(), peer, explainer)
     targets = [keys.target() for keys in settings.notify]
     notifications = Notifications(targets, peer, explainer, duties, pings=pings.status)
@@ -106,7 +105,7 @@ def assemble_services(
         parts.checks.run,
         tidying.run,
         partial(peer.run, network, copies),
-        partial(parts.quotas.tell, peer.deliver, partial(name_of, peer.replica)),
+        partial(parts.quotas.tell, peer.deliver, peer.replica.members.name_of),
         older_releases.run,
         SealingAnew(peer, parts.blobs, key).run,
         watching.run,
@@ -159,11 +158,10 @@ def _discovery(
 
 
 def _shared_blobs(settings: Settings, parts: Parts, network: Libp2pNetwork) -> SharedBlobs:
-    members = parts.peer.replica.state
     return SharedBlobs(
         parts.blobs,
         network,
-        lambda: tuple(members.members),
+        lambda: tuple(parts.peer.replica.members),
         network.exchange,
         lambda: [peer for peer in network.connected() if peer in settings.blob_readers],
     )
@@ -171,13 +169,13 @@ def _shared_blobs(settings: Settings, parts: Parts, network: Libp2pNetwork) -> S
 
 def _inventory(settings: Settings, parts: Parts) -> Inventory:
     return Inventory(
-        state=parts.peer.replica.state,
+        replica=parts.peer.replica,
         store=parts.store,
         blobs=parts.blobs,
         sources=parts.executions.sources,
         limits=lambda room: Limits(settings.keep.days, settings.keep.bytes_max(room)),
         free_bytes=lambda: disk_usage(settings.data_dir).free,
-        clock_bytes=lambda: parts.peer.replica.clock.bytes_of.total(),
+        clock_bytes=lambda: parts.peer.replica.log.size_bytes,
         has_decided="keep" in settings.model_fields_set,
     )
 

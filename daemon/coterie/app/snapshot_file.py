@@ -22,7 +22,8 @@ from coterie.system.disk import DiskFailed, write_file_durably
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.replica.replica import Derived, Replica
+from coterie_protocols.replica.persistence import Derived
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.state import State
 
 SNAPSHOT_FILE: Final = "state.snapshot"
@@ -53,14 +54,14 @@ class SnapshotFile:
         position, derived = self._read(replica)
         self._store.check(position)
         if derived is None:
-            replica.clock.begin_at(self._store.forgotten(), self._store.excerpt())
+            replica.persistence.restore_horizon(self._store.forgotten(), self._store.excerpt())
         replica.load(self._store.replay_checked(position), killed_during, derived)
         if self._store.last()[0] - position > EVENTS_AFTER_MAX:
             self.write(replica)
 
     def write(self, replica: Replica) -> None:
         """Replaces the snapshot. Without one the next start takes longer, and no more."""
-        if replica.clock.count != self._store.count():
+        if replica.log.event_count != self._store.count():
             return
         position, digest = self._store.last()
         body = self._stamp(replica) + position.to_bytes(_PLACE_BYTES, "big") + digest + _pickled(replica)
@@ -89,7 +90,7 @@ class SnapshotFile:
     def _stamp(self, replica: Replica) -> bytes:
         """Tells the code and the checkpoints that a snapshot is of, and whether it shows what others forgot."""
         checkpoints = [event.cid for event in self._store.forgotten()]
-        return hashlib.sha256(self._code + repr((checkpoints, replica.state.keeps_all)).encode()).digest()
+        return hashlib.sha256(self._code + repr((checkpoints, replica.settings.keeps_all)).encode()).digest()
 
     def _mac(self, body: bytes) -> bytes:
         return hmac.digest(self._secret, body, "sha256")
@@ -108,7 +109,7 @@ def _pickled(replica: Replica) -> bytes:
     pickler = pickle.Pickler(file, pickle.HIGHEST_PROTOCOL)
     owners = {Clock: lambda _: (_the_clock, ()), State: lambda _: (_the_state, ())}
     pickler.dispatch_table = {**copyreg.dispatch_table, **owners}
-    pickler.dump(replica.derived())
+    pickler.dump(replica.persistence.derived())
     return file.getvalue()
 
 
@@ -132,7 +133,7 @@ class _Reader(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         """Finds what a name stands for."""
         if (module, name) == (__name__, _the_clock.__name__):
-            return lambda: self._replica.clock
+            return lambda: self._replica.persistence.resolve_reference(Clock)
         if (module, name) == (__name__, _the_state.__name__):
-            return lambda: self._replica.state
+            return lambda: self._replica.persistence.resolve_reference(State)
         return super().find_class(module, name)

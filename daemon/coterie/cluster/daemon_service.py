@@ -24,7 +24,7 @@ from coterie.cluster.secrets.value_store import KeptValues
 from coterie.cluster.store_verification import verify
 from coterie.cluster.tasks.tasks import task_status
 from coterie.cluster.tasks.views import TaskStatus
-from coterie.cluster.view_building import clock_view, member_view, name_of, run_view, with_peer_book
+from coterie.cluster.view_building import clock_view, member_view, run_view, with_peer_book
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
@@ -56,7 +56,6 @@ from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, 
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_numbers import runs_named
 from coterie_protocols.scheduling.workers import is_for_workers, is_task
 
 CANDIDATES_SHOWN_MAX: Final = 5
@@ -97,37 +96,36 @@ class Service:
     def status(self) -> StatusView:
         """The state of this daemon."""
         replica = self._replica
-        state, scheduler = replica.state, replica.scheduler
-        statuses = [run.status(state.authority) for run in state.runs if not is_for_workers(run)]
+        statuses = [replica.runs.status(run) for run in replica.runs.workflow_runs]
         return StatusView(
             peer=replica.me,
             name=self.name,
-            coterie=replica.clock.coterie,
-            coterie_name=state.coterie_name,
+            coterie=replica.coterie.id,
+            coterie_name=replica.coterie.name,
             version=version("coterie"),
             pid=os.getpid(),
             uptime_s=round(trio.current_time() - self.started_at, 3),
-            roles=tuple(sorted(state.members[replica.me].roles)) if replica.me in state.members else (),
-            labels=tuple(sorted(scheduler.settings.labels)),
-            slots=scheduler.settings.slots,
-            free=scheduler.claimer.free_here(),
-            draining=scheduler.candidates.draining,
-            twin=replica.twin.machine,
-            is_excerpt=state.is_excerpt,
+            roles=tuple(sorted(replica.members[replica.me].roles)) if replica.me in replica.members else (),
+            labels=tuple(sorted(replica.capacity.labels_of(replica.me))),
+            slots=replica.local.slots,
+            free=replica.local.free_slots,
+            draining=replica.local.is_drain_requested,
+            twin=replica.local.duplicate_identity,
+            is_excerpt=replica.log.is_partial,
             addresses=tuple(f"{address}/p2p/{replica.me}" for address in self.network.addresses()),
-            members=len(state.members),
-            connected=len(self.network.connected() & state.members.keys()),
-            events=replica.clock.count,
-            digest=state.digest(),
+            members=len(replica.members),
+            connected=len(self.network.connected() & replica.members.keys()),
+            events=replica.log.event_count,
+            digest=replica.log.digest(),
             runs={status: statuses.count(status) for status in sorted(set(statuses))},
-            running=tuple(f"{held.key[0]}/{held.key[1]}" for held in scheduler.held.values() if held.worker is None),
+            running=tuple(f"{run}/{task}" for run, task in replica.local.jobs),
             data_dir=str(self.data_dir),
             isolation=self.isolation,
             approvals=tuple(approvals_wanted(replica)),
             kept_for=tuple(
-                KeptView(peer, name_of(replica, peer), size)
+                KeptView(peer, replica.members.name_of(peer), size)
                 for peer, size in self.copies.quotas.shown().items()
-                if peer in state.members
+                if peer in replica.members
             ),
             kept_bytes_max=self.copies.quotas.bytes_max,
             found_bytes=self.found_bytes(),
@@ -141,15 +139,15 @@ class Service:
 
     def _tasks(self) -> Mapping[str, int]:
         """The number of tasks for workers by their status."""
-        state = self._replica.state
-        found = [task_status(run, state.authority) for run in state.runs if is_task(run)]
+        runs = self._replica.runs
+        found = [task_status(run, runs) for run in runs.all if is_task(run)]
         return {status: found.count(status) for status in get_args(TaskStatus)}
 
     def members(self) -> tuple[MemberView, ...]:
         """The coterie, self first."""
         replica, connected, now = self._replica, self.network.connected(), trio.current_time()
-        peers = sorted(replica.state.members, key=lambda peer: (peer != replica.me, peer))
-        free = replica.scheduler.claimer.free_slots()
+        peers = sorted(replica.members, key=lambda peer: (peer != replica.me, peer))
+        free = replica.capacity.free_slots()
         views = [member_view(replica, peer, now, connected, self.name, free.get(peer, 0)) for peer in peers]
         return tuple(
             with_peer_book(view, known) if (known := self.find_peer(PeerId(view.peer))) else view for view in views
@@ -157,15 +155,19 @@ class Service:
 
     def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
         """The invitations that let in more machines than they were meant for."""
-        groups = self._replica.state.authority.overused()
+        groups = self._replica.coterie.overused_invitations()
         return tuple(SharedInvitationView(each[0].uses, tuple(sorted(one.peer for one in each))) for each in groups)
 
     def former_members(self) -> tuple[FormerMemberView, ...]:
         """The machines that were removed or left, the last one first."""
-        former = sorted(self._replica.state.authority.former.values(), key=lambda each: each.time_ms, reverse=True)
+        former = sorted(self._replica.members.former.values(), key=lambda each: each.time_ms, reverse=True)
         return tuple(
             FormerMemberView(
-                each.member.peer, name_of(self._replica, each.member.peer), each.by, rfc3339(each.time_ms), each.reason
+                each.member.peer,
+                self._replica.members.name_of(each.member.peer),
+                each.by,
+                rfc3339(each.time_ms),
+                each.reason,
             )
             for each in former
         )
@@ -176,7 +178,7 @@ class Service:
 
     def runs(self, limit: int) -> tuple[RunView, ...]:
         """The newest runs first."""
-        runs = [run for run in self._replica.state.runs if not is_for_workers(run)]
+        runs = self._replica.runs.workflow_runs
         runs = sorted(runs, key=_submitted_ms, reverse=True)[:limit]
         return tuple(self._view(run) for run in runs)
 
@@ -186,7 +188,7 @@ class Service:
 
     async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         """The outcomes of ended jobs' steps, from the peers that have them. Raises NotFound."""
-        jobs = await steps_of_run(self._find(prefix), self._replica.state.authority, self.blobs, self.copies)
+        jobs = await steps_of_run(self._find(prefix), self._replica.runs, self.blobs, self.copies)
         return jobs if summaries else without_summaries(jobs)
 
     def artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
@@ -213,22 +215,22 @@ class Service:
             yield chunks
 
     def _artifacts(self, run: Run) -> tuple[Artifact, ...]:
-        kept = run.artifacts(self._replica.state.authority)
+        kept = self._replica.runs.artifacts(run)
         return tuple(artifact for artifact in kept if artifact.size_bytes)
 
     def _view(self, run: Run) -> RunView:
         return run_view(self._replica, run, self.peer.steps, trio.current_time())
 
     def _find(self, prefix: str) -> Run:
-        if (exact := self._replica.state.run(RunId(prefix))) is not None and exact.submission is not None:
+        if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:
             return exact
-        runs = runs_named(prefix, self._replica.state.runs)
+        runs = self._replica.runs.find(prefix)
         if len(runs) == 1:
             return runs[0]
         if not runs:
-            until_ms = self._replica.clock.cut.time_ms
+            until_ms = self._replica.log.horizon_ms
             old = f"; those that ended before {rfc3339(until_ms)[:10]} are forgotten" if until_ms else ""
-            old = "; older runs are still on their way" if self._replica.state.is_excerpt else old
+            old = "; older runs are still on their way" if self._replica.log.is_partial else old
             raise NotFound(f"no run {prefix!r}{old}", "see: coterie workflow list")
         shown = ", ".join(run.id for run in runs[:CANDIDATES_SHOWN_MAX])
         raise NotFound(f"{len(runs)} runs begin with {prefix!r}: {shown}", "give more of the id")
@@ -244,7 +246,7 @@ class Service:
         return self.run(await self.peer.submit(submit))
 
     def _require_submitter(self) -> None:
-        if not self._replica.state.authority.may(self._replica.me, "submit"):
+        if not self._replica.local.may("submit"):
             raise NotAllowed("this peer may not submit", "ask an admin for an invitation with the role submit")
 
     def kept(self, kind: Literal["secrets", "variables"]) -> Values:
@@ -260,13 +262,13 @@ class Service:
         submit = await repeater.submission(self._find(prefix), request)
         require_takers(submit, self._replica)
         new = self._find(await self.peer.submit(submit))
-        self.copies.want(kept_blobs(new, self._replica.state.authority), ())  # as of all runs of this machine
+        self.copies.want(kept_blobs(new, self._replica.runs), ())  # as of all runs of this machine
         return self._view(new)
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
         """Records that the run is to be stopped; one that has ended stays as it is. Raises NotFound, NotAllowed."""
         run = self._find(prefix)
-        if run.status(self._replica.state.authority) in ("queued", "running"):
+        if not self._replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
         return self._view(run)
 
@@ -293,9 +295,9 @@ class Service:
         self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, newcomer: str = ""
     ) -> InviteView:
         """A token for newcomers. Raises NotAllowed where this peer is no admin."""
-        if not self._replica.state.authority.may(self._replica.me, "admin"):
+        if not self._replica.local.may("admin"):
             raise NotAllowed("only an admin may invite", "ask an admin to run: coterie invite")
-        if (key := self._replica.inviting.get()) is None:
+        if (key := self._replica.coterie.inviting_key()) is None:
             raise NotAllowed(
                 "the admin that made this machine one could not let it invite others",
                 "there, or on the machine of another admin, type: coterie invite",
@@ -304,7 +306,7 @@ class Service:
             raise UserError(f"unknown role among {', '.join(roles)}", "roles are " + ", ".join(sorted(ROLES)))
         if len(labels) > LABELS_MAX or not 1 <= uses <= 1_000_000 or not 0 < valid_s <= INVITE_VALID_S_MAX:
             raise UserError("labels, uses or validity are out of bounds", "see: coterie invite --help")
-        others = sorted(self.network.connected() & self._replica.state.members.keys())
+        others = sorted(self.network.connected() & self._replica.members.keys())
         contacts = contacts_of(self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, others)))
         terms = Terms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
         return make_invitation(key, self._replica, terms, contacts, newcomer)
@@ -316,9 +318,9 @@ class Service:
     def metrics(self) -> bytes:
         """The metrics of this daemon, in the text format of Prometheus."""
         replica, metrics = self._replica, self.peer.metrics
-        metrics.clock(replica.clock.count, replica.clock.pending_count, len(replica.clock.heads))
-        metrics.peers(len(replica.state.members), len(self.network.connected() & replica.state.members.keys()))
-        statuses = [run.status(replica.state.authority) for run in replica.state.runs if not is_for_workers(run)]
+        metrics.clock(replica.log.event_count, replica.log.pending_count, len(replica.log.heads))
+        metrics.peers(len(replica.members), len(self.network.connected() & replica.members.keys()))
+        statuses = [replica.runs.status(run) for run in replica.runs.workflow_runs]
         metrics.runs({status: statuses.count(status) for status in get_args(RunStatus)})
         metrics.workers(self.peer.workers.count(), self._tasks())
         metrics.inbox(self.peer.inbox_depth())

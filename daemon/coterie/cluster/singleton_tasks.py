@@ -25,9 +25,9 @@ from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Occasion, Submit
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.assignment import rank
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import DUTY, TASK_EVENT, worker_task
 from coterie_protocols.stimuli import TaskResult
 
@@ -68,11 +68,11 @@ class Duties(Protocol):
         ...
 
 
-def holder_of(name: str, state: State) -> PeerId | None:
+def holder_of(name: str, runs: RunQueries) -> PeerId | None:
     """The member that holds a duty, as far as is known here; None while nobody does."""
-    for run in state.runs_for(DUTY + name):
-        for task in run.specs if run.status(state.authority) == "running" else ():
-            claim = run.standing(task, state.authority).claim
+    for run in runs.for_workflow(DUTY + name):
+        for task in run.specs if runs.status(run) == "running" else ():
+            claim = runs.task_state(run, task).claim
             if claim is not None:
                 return claim.author
     return None
@@ -142,13 +142,12 @@ class SharedDuties:
                     await trio.sleep(AGAIN_S)
 
     def _runs(self, name: str) -> tuple[Run, ...]:
-        return self.peer.replica.state.runs_for(DUTY + name)
+        return self.peer.replica.runs.for_workflow(DUTY + name)
 
     def _ended(self, name: str) -> int | None:
         """The number of the last task of a duty, 0 before the first; None while it has not ended."""
-        authority = self.peer.replica.state.authority
         runs = self._runs(name)
-        if any(run.status(authority) in ("queued", "running") for run in runs):
+        if not all(map(self.peer.replica.runs.has_ended, runs)):
             return None
         occasions = (run.origin.occasion for run in runs if run.origin is not None)
         return max((int(each.key) for each in occasions if each is not None and each.key.isdecimal()), default=0)
@@ -156,7 +155,7 @@ class SharedDuties:
     def _turn(self, what: str) -> int:
         """The number of members here that are nearer."""
         replica = self.peer.replica
-        here = [peer for peer in replica.state.members if peer == replica.me or replica.presence.alive(peer)]
+        here = replica.members.online
         return rank(hashlib.sha256(what.encode()).digest(), here).index(replica.me)
 
     async def _submit(self, name: str, number: int) -> bool:

@@ -61,7 +61,7 @@ class Rebuilt:
 
 async def verify(replica: Replica, store: Store) -> VerifyView:
     """Checks every stored event again and compares digests, in steps that leave the peer its turns."""
-    again = Rebuilt(replica.clock.coterie, store)
+    again = Rebuilt(replica.coterie.id, store)
     problems = list(store.quick_check())
     for number, data in enumerate(store.replay()):
         again.take(data)
@@ -69,9 +69,9 @@ async def verify(replica: Replica, store: Store) -> VerifyView:
             await trio.lowlevel.checkpoint()
     _take_newest(again, store)  # and from here on without a pause, so that both sides are of one moment
     problems += again.problems
-    if again.clock.count != replica.clock.count:
-        problems.append(f"{again.clock.count} sound events are stored; {replica.clock.count} are in use")
-    live, rebuilt = replica.state.digest(), again.state.digest()
+    if again.clock.count != replica.log.event_count:
+        problems.append(f"{again.clock.count} sound events are stored; {replica.log.event_count} are in use")
+    live, rebuilt = replica.log.digest(), again.state.digest()
     if live != rebuilt:
         problems.append("the state in use is not what the stored events come to")
     return VerifyView(again.clock.count, live, rebuilt, tuple(problems[:PROBLEMS_MAX]))

@@ -12,8 +12,8 @@ from coterie_protocols.clock.ops import JobReport, TaskSpec
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import approval_of, gate_of
-from coterie_protocols.scheduling.reruns import attempt_of, kept_from
+from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.scheduling.reruns import attempt_of
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView
 from coterie_protocols.scheduling.workers import is_for_workers
@@ -28,16 +28,15 @@ def run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 
     """A submitted run. `steps` names what the tasks that run here are at, by claim; `now` is in monotonic seconds."""
     submission = run.submission
     assert submission is not None, "only submitted runs are shown"
-    authority = replica.state.authority
-    views = [run.view(task, authority) for task in run.specs]
+    views = [replica.runs.task(run, task) for task in run.specs]
     if submission.op.placement == "run":
         jobs = _jobs_of_whole_run(_job_view(views[0], replica, run, steps, now), views[0])
     else:
         jobs = tuple(_job_view(view, replica, run, steps, now) for view in views)
-    status = run.status(authority)
+    status = replica.runs.status(run)
     ended = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
     if not ended:  # no job ever began: the run ended when it was cancelled
-        said = run.cancellation(authority)
+        said = replica.runs.cancellation(run)
         ended = [rfc3339((submission.header if said is None else said[0]).time_ms)]
     over = status not in ("queued", "running")
     return RunView(
@@ -60,9 +59,7 @@ def run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 
 
 def _limits(replica: Replica, member: PeerId) -> Mapping[str, str]:
     """The limits that a member has reached, by machine."""
-    told = {
-        peer: limits_in_words(replica.scheduler.claimer.limits_at(peer, member, DISK)) for peer in replica.state.members
-    }
+    told = {peer: limits_in_words(replica.capacity.limits_at(peer, member, DISK)) for peer in replica.members}
     return {peer: why for peer, why in told.items() if why}
 
 
@@ -73,8 +70,8 @@ def run_command(verb: str, run: Run) -> str:
 
 def _approval(view: TaskView, replica: Replica, run: Run) -> str:
     """Names the approver of a job that needed one, with the comment."""
-    given = approval_of(run, view.spec.id, replica.state.authority)
-    return "" if given is None else f"{name_of(replica, given[1].header.author)} {given[1].op.reason}"
+    given = replica.runs.approval(run, view.spec.id)
+    return "" if given is None else f"{replica.members.name_of(given[1].header.author)} {given[1].op.reason}"
 
 
 def _approvers(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
@@ -82,21 +79,21 @@ def _approvers(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, .
     gate = gate_of(view.spec) if view.ready else None
     if gate is None:
         return (), ""
-    names = " or ".join(name_of(replica, peer) for peer in gate.approvers if peer in replica.state.members)
+    names = " or ".join(replica.members.name_of(peer) for peer in gate.approvers if peer in replica.members)
     return gate.approvers, f"needs approval by {names}: {run_command('approve', run)}"
 
 
 def _job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
     claim, done = view.standing.claim, view.done
-    turn = replica.state.groups.wait(run, view.spec, replica.state.authority) if view.ready and run.groups else ""
+    turn = replica.runs.concurrency_wait(run, view.spec) if view.ready else ""
     running = view.status is None and view.standing.phase == "claimed"
     started = None
     if done is not None:
         started = rfc3339(done.op.started_ms)
     elif running and claim is not None:
         started = rfc3339(claim.header.time_ms)
-    kept = kept_from(run, view.spec.id, replica.state)
-    worked = claim if kept is None else kept.standing(view.spec.id, replica.state.authority).claim
+    kept = replica.runs.reused_from(run, view.spec.id)
+    worked = claim if kept is None else replica.runs.task_state(kept, view.spec.id).claim
     shown = claim if running or done is not None else None
     approvers, asked = _approvers(view, replica, run)
     refused = () if running or view.status is not None else refusals(view.spec, replica, run)
@@ -118,7 +115,7 @@ def _job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, st
         refused_by=refused,
         approvers=approvers,
         approval=_approval(view, replica, run),
-        priority_now=replica.scheduler.claimer.priority_now((run.id, view.spec.id), now),
+        priority_now=replica.capacity.priority_now((run.id, view.spec.id), now),
     )
 
 
@@ -161,48 +158,42 @@ def _reported(report: JobReport, whole: JobView) -> JobView:
     )
 
 
-def name_of(replica: Replica, peer: PeerId) -> str:
-    """The present name of a member, or that at its joining; the founder's entry names the coterie alone."""
-    return replica.scheduler.name_of(peer)
-
-
 def member_view(
     replica: Replica, peer: PeerId, now: float, connected: frozenset[PeerId], name: str, free: int
 ) -> MemberView:
     """A member as this peer sees it, with its `free` slots. `name` is this peer's own, which it need not hear."""
-    member = replica.state.members[peer]
-    sighting = replica.presence.sighting(peer)
-    announcement = sighting.announcement
+    member = replica.members[peer]
+    status = replica.members.status(peer)
     mine = peer == replica.me
     return MemberView(
         peer=peer,
-        name=name if mine else name_of(replica, peer),
+        name=name if mine else replica.members.name_of(peer),
         roles=tuple(sorted(member.roles)),
-        labels=tuple(sorted(replica.scheduler.candidates.labels_of(peer))),
-        slots=replica.scheduler.candidates.slots_of(peer),
+        labels=tuple(sorted(replica.capacity.labels_of(peer))),
+        slots=replica.capacity.slots_of(peer),
         free=max(0, free),
-        state="self" if mine else replica.presence.liveness(peer),
+        state="self" if mine else status.liveness,
         connected=mine or peer in connected,
-        seen_s=None if mine or sighting.heard_at is None else round(now - sighting.heard_at, 3),
-        addresses=replica.announcer.addresses if mine else announcement.addresses if announcement else (),
-        ahead_s=None if sighting.ahead_ms is None else sighting.ahead_ms / 1000,
-        draining=replica.scheduler.candidates.drains(peer),
+        seen_s=None if mine or status.heard_at is None else round(now - status.heard_at, 3),
+        addresses=status.addresses,
+        ahead_s=None if status.ahead_ms is None else status.ahead_ms / 1000,
+        draining=replica.capacity.is_draining(peer),
     )
 
 
 def clock_view(replica: Replica) -> ClockView:
     """The Merkle clock and the state's digest."""
-    clock = replica.clock
+    log = replica.log
     return ClockView(
-        coterie=clock.coterie,
-        heads=tuple(head.cid for head in clock.heads[:HEADS_SHOWN_MAX]),
-        frontier={author: (tip.seq, tip.cid) for author, tip in sorted(clock.frontier.items())},
-        digest=replica.state.digest(),
-        events=clock.count,
-        pending=clock.pending_count,
-        bytes=clock.bytes_of.total(),
-        forgotten_until=rfc3339(clock.cut.time_ms) if clock.cut.time_ms else None,
-        is_excerpt=replica.state.is_excerpt,
+        coterie=replica.coterie.id,
+        heads=log.heads[:HEADS_SHOWN_MAX],
+        frontier={author: (tip.seq, tip.cid) for author, tip in sorted(log.frontier.items())},
+        digest=log.digest(),
+        events=log.event_count,
+        pending=log.pending_count,
+        bytes=log.size_bytes,
+        forgotten_until=rfc3339(log.horizon_ms) if log.horizon_ms else None,
+        is_excerpt=log.is_partial,
     )
 
 

@@ -13,20 +13,17 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from coterie.peer.job_metrics import ready_since_ms
 from coterie.retention.inventory import Inventory
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import gate_of
 from coterie_protocols.scheduling.cron import last_times
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workers import is_for_workers
 
 WORKFLOWS_MAX: Final = 50
 """Each scheduled workflow has series of its own; more than so many are left out."""
 DUE_MAX: Final = 10
 MS: Final = 1000
-GOING_ON: Final = ("queued", "running")
 
 
 class CoterieMetrics(Collector):
@@ -48,40 +45,35 @@ class CoterieMetrics(Collector):
         yield from self._schedules()
 
     def _machine(self) -> Iterable[Metric]:
-        scheduler, disk = self._replica.scheduler, shutil.disk_usage(self._data_dir)
-        free = scheduler.claimer.free_here()
-        yield _gauge("slots", "Jobs that this machine runs at a time", free + scheduler.held.jobs())
+        local, disk = self._replica.local, shutil.disk_usage(self._data_dir)
+        free = local.free_slots
+        yield _gauge("slots", "Jobs that this machine runs at a time", free + len(local.jobs))
         yield _gauge("slots_free", "How many more it would take on now", free)
-        draining = int(scheduler.candidates.draining)
+        draining = int(local.is_drain_requested)
         yield _gauge("draining", "1 while this machine takes nothing new, by `coterie peer drain`", draining)
         yield _gauge("disk_size_bytes", "Size of the disk with this machine's data", disk.total)
         yield _gauge("disk_free_bytes", "Free space there", disk.free)
-        clock = self._replica.clock
-        yield _gauge("clock_bytes", "Size of the events in this machine's clock", clock.bytes_of.total())
-        yield _gauge(
-            "runs_since_seconds", "Unix time of the oldest runs in the clock; 0 for all", clock.cut.time_ms / MS
-        )
+        log = self._replica.log
+        yield _gauge("clock_bytes", "Size of the events in this machine's clock", log.size_bytes)
+        yield _gauge("runs_since_seconds", "Unix time of the oldest runs in the clock; 0 for all", log.horizon_ms / MS)
 
     def _queue(self) -> Iterable[Metric]:
-        state, presence = self._replica.state, self._replica.presence
-        running = (run for run in state.runs if not is_for_workers(run))
-        since = [at for run in running if run.status(state.authority) in GOING_ON for at in self._ready_since(run)]
+        runs, members = self._replica.runs, self._replica.members
+        since = [at for run in runs.workflow_runs if not runs.has_ended(run) for at in self._ready_since(run)]
         oldest_s = max(0, self._wall_ms() - min(since)) / MS if since else 0
         yield _gauge("jobs_queued", "Jobs that could begin at once, by the clock: the same on each machine", len(since))
         yield _gauge("jobs_queued_oldest_seconds", "Time for which the first of them has waited", oldest_s)
-        others = (presence.sighting(peer) for peer in state.members if peer != self._replica.me)
-        silent = sum(each.gone and not (each.announcement and each.announcement.leaving) for each in others)
+        silent = sum(members.status(peer).is_missing for peer in members if peer != self._replica.me)
         yield _gauge("members_missing", "Members that fell silent, and did not say that they leave", silent)
 
     def _ready_since(self, run: Run) -> Iterable[int]:
         """Since when each queued job of a run could have begun, in Unix milliseconds."""
-        state = self._replica.state
         for task in run.specs:
-            view = run.view(task, state.authority)
+            view = self._replica.runs.task(run, task)
             is_open = view.status is None and view.ready and view.standing.phase != "claimed"
-            has_turn = not run.groups or not state.groups.wait(run, view.spec, state.authority)
+            has_turn = not self._replica.runs.concurrency_wait(run, view.spec)
             if is_open and has_turn and gate_of(view.spec) is None:
-                yield ready_since_ms(run, task, state.authority)
+                yield self._replica.runs.ready_since_ms(run, task)
 
     def _schedules(self) -> Iterable[Metric]:
         success = GaugeMetricFamily(
@@ -94,7 +86,7 @@ class CoterieMetrics(Collector):
             f"How often it was due since then, at most {DUE_MAX} for each schedule",
             labels=("workflow",),
         )
-        scheduled = (each for each in self._replica.state.registrations.values() if each.op.schedules)
+        scheduled = (each for each in self._replica.coterie.registrations.values() if each.op.schedules)
         for each in islice(scheduled, WORKFLOWS_MAX):
             at_ms, now_ms = self._last_success_ms(each), self._wall_ms()
             times = [last_times(cron, zone, at_ms, now_ms, DUE_MAX) for cron, zone in each.op.schedules]
@@ -103,9 +95,8 @@ class CoterieMetrics(Collector):
         yield from (success, due)
 
     def _last_success_ms(self, registration: Registration) -> int:
-        state = self._replica.state
-        runs = reversed(state.runs_for(registration.op.name))
-        good = (run.submission for run in runs if run.status(state.authority) == "success")
+        runs = reversed(self._replica.runs.for_workflow(registration.op.name))
+        good = (run.submission for run in runs if self._replica.runs.status(run) == "success")
         return next((each.header.time_ms for each in good if each), registration.header.time_ms)
 
 

@@ -59,14 +59,14 @@ class EventStreams:
 
     async def _but_old(self, events: list[bytes]) -> list[bytes]:
         """The events without those that others forgot, which only a machine that keeps all still has."""
-        if not self._replica.state.keeps_all:
+        if not self._replica.settings.keeps_all:
             return events
         await trio.lowlevel.checkpoint()
-        return [data for data in events if self._replica.stays(decode_event_untrusted(data, verify=False))]
+        return [data for data in events if self._replica.persistence.stays(decode_event_untrusted(data, verify=False))]
 
     async def _end(self, network: Network, wanted: SendEvents | SendExcerpt) -> None:
-        have = shortened(self._replica.clock.frontier) if wanted.reply_wanted else ()  # or nobody reads it
-        done = SyncDone(have, self._replica.clock.fingerprint, wanted.reply_wanted)
+        have = shortened(self._replica.log.frontier) if wanted.reply_wanted else ()  # or nobody reads it
+        done = SyncDone(have, self._replica.log.fingerprint, wanted.reply_wanted)
         await network.send(wanted.peer, encode_message(done))
 
     async def _send_excerpt(self, network: Network, wanted: SendExcerpt) -> None:

@@ -61,7 +61,7 @@ class History:
 
     async def watch(self) -> None:
         """Marks now and then what is known, until cancelled."""
-        self.replica.in_step.update(json.loads(self.store.noted(IN_STEP_NOTE) or "{}"))
+        self.replica.persistence.in_step.update(json.loads(self.store.noted(IN_STEP_NOTE) or "{}"))
         await self.drop()  # what an earlier daemon was about to drop when it was killed
         pause_s = self._look_ms / 1000
         await trio.sleep(min(FIRST_S, pause_s))
@@ -76,7 +76,7 @@ class History:
 
     def look(self) -> HistoryAged:
         """Adds a mark, and finds out what was known at earlier ones."""
-        self.store.note(IN_STEP_NOTE, json.dumps(self.replica.in_step))
+        self.store.note(IN_STEP_NOTE, json.dumps(self.replica.persistence.in_step))
         now, days = self.wall_ms(), float("inf") if self.days is None else self.days
         marks: list[Mark] = [Mark(*mark) for mark in json.loads(self.store.noted(MARKS_NOTE) or "[]")]
         marks = [*(mark for mark in marks if mark.ms <= now), Mark(now, self.store.last()[0])]
@@ -104,13 +104,13 @@ class History:
         First it notes by which checkpoints: without them nobody can read what is left. An excerpt is only for a while,
         and stays as it is.
         """
-        if self.replica.state.is_excerpt:
+        if self.replica.log.is_partial:
             return 0
-        self.store.note(CHECKPOINTS_NOTE, " ".join(self.replica.state.heeded))
+        self.store.note(CHECKPOINTS_NOTE, " ".join(self.replica.persistence.checkpoints))
         dropped = 0
-        seqs = {} if self.days is None else dict(self.replica.clock.cut.seqs)  # a later cut is not noted yet
-        for events in self.store.forget(seqs, self.replica.lasts):
-            self.replica.clock.forgot(self.store.count(), events)
+        seqs = {} if self.days is None else self.replica.persistence.horizon  # a later cut is not noted yet
+        for events in self.store.forget(seqs, self.replica.persistence.lasts):
+            self.replica.persistence.record_pruned(events, self.store.count())
             dropped += len(events)
             await trio.lowlevel.checkpoint()
         while self.store.give_back():

@@ -6,8 +6,7 @@ from prometheus_client import CollectorRegistry, Histogram
 
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.effects import StartTask
-from coterie_protocols.membership.authority import Authority
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.replica.queries.runs import RunQueries
 
 WORKFLOWS_MAX: Final = 50
 OTHER: Final = "other"
@@ -16,13 +15,6 @@ WAIT_SECONDS: Final = (0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0
 RUN_SECONDS: Final = (1.0, 5.0, 15.0, 60.0, 180.0, 600.0, 1800.0, 3600.0, 21_600.0)
 BY_ITSELF: Final = frozenset({"success", "failure"})
 MS: Final = 1000
-
-
-def ready_since_ms(run: Run, task: str, authority: Authority) -> int:
-    """The Unix time at which the last thing happened that a task had to wait for: its submission, or a job's end."""
-    needed = (run.view(need, authority).done for need in run.specs[task].needs if need in run.specs)
-    submitted = run.submission.header.time_ms if run.submission else 0
-    return max([submitted, *(done.op.ended_ms for done in needed if done is not None)])
 
 
 class JobMetrics:
@@ -37,10 +29,11 @@ class JobMetrics:
         ran = "From start to end, for jobs that ended here by themselves"
         self._ran = Histogram("coterie_job_seconds", ran, ["workflow"], buckets=RUN_SECONDS, registry=registry)
 
-    def started(self, task: StartTask, run: Run | None, authority: Authority, now_ms: int) -> None:
+    def started(self, task: StartTask, runs: RunQueries, now_ms: int) -> None:
         """A job begins here. Later attempts count for nothing: they waited for the one before."""
+        run = runs.get(task.run)
         if _is_job(task) and task.attempt == 1 and run is not None and task.task in run.specs:
-            waited_ms = now_ms - ready_since_ms(run, task.task, authority)
+            waited_ms = now_ms - runs.ready_since_ms(run, task.task)
             self._waited.labels(self._label(task)).observe(max(0, waited_ms) / MS)
 
     def ended(self, task: StartTask, status: Status, took_s: float) -> None:

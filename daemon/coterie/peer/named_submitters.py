@@ -52,12 +52,12 @@ class NamedSubmitters:
                     await anext(changes)
 
     def _missing(self, replica: Replica) -> Sequence[str]:
-        known = self._found.keys() | replica.state.members.keys()
+        known = self._found.keys() | replica.members.keys()
         return [name for name in self._policy.submitters or () if name not in known]
 
     def _look(self, replica: Replica) -> bool:
         """Takes the names that a single member has now; False if there is none."""
-        names = {peer: self._name_of(replica, peer) for peer in replica.state.members}
+        names = {peer: self._name_of(replica, peer) for peer in replica.members}
         new: dict[str, PeerId] = {}
         for wanted in self._missing(replica):
             called = [peer for peer, name in names.items() if name in (wanted, None)]
@@ -81,5 +81,4 @@ class NamedSubmitters:
         """What a member is called. None for a founder that has not told its name yet."""
         if peer == replica.me:
             return self._own_name
-        is_told = replica.presence.sighting(peer).announcement or replica.state.noted_name(peer)
-        return None if replica.state.is_founder(peer) and not is_told else replica.scheduler.name_of(peer)
+        return replica.members.name_of(peer) if replica.members.has_name(peer) else None

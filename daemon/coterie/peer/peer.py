@@ -127,7 +127,7 @@ class Peer:
         """Runs as they change; None stands for members, liveness or the clock."""
         self.metrics = Metrics(version("coterie"), replica.me)
         self._store = store
-        replica.group_keys.restore(bytes.fromhex(store.noted(GROUP_KEY_NOTE) or ""))
+        replica.persistence.restore_group_key(bytes.fromhex(store.noted(GROUP_KEY_NOTE) or ""))
         self._launcher = launcher
         self._wall_ms = wall_ms
         self._settings = settings
@@ -136,7 +136,7 @@ class Peer:
         self._event_streams = EventStreams(store, replica)
         self.workers = WorkerTasks(replica, blobs, self._questions.ask, self.deliver)
         self._tasks = RunningTasks(
-            replica.state,
+            replica,
             runner,
             blobs,
             logs,
@@ -173,10 +173,10 @@ class Peer:
 
     def believes_in(self, other: PeerId) -> bool:
         """Is that peer thought to be alive, connected or not?"""
-        return self.replica.presence.alive(other)
+        return self.replica.members.is_alive(other)
 
     def _name_of(self, peer: PeerId) -> str:
-        return "this machine" if peer == self.replica.me else self.replica.scheduler.name_of(peer)
+        return "this machine" if peer == self.replica.me else self.replica.members.name_of(peer)
 
     async def run(self, network: Network, copies: Copies) -> None:
         """Runs until cancelled. Raises what the store raises: a peer that can't save must not go on."""
@@ -190,7 +190,7 @@ class Peer:
                 self._handle(stimuli)
                 if any(map(is_bulk, stimuli)):
                     gc.freeze()  # history is no garbage: to look through what has come costs a tenth of taking it in
-                if self.replica.scheduler.stopping and not self.replica.scheduler.held and not self._tasks:
+                if self.replica.local.has_stopped and not self._tasks:
                     self._idle.set()
 
     def _handle(self, stimuli: Sequence[Stimulus]) -> None:
@@ -325,7 +325,7 @@ class Peer:
         try:
             wanted = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
             await self._copies.need(wanted, (start.author,), member=start.author)
-            submit = self._launcher.prepare(start, self.replica.state)
+            submit = self._launcher.prepare(start, self.replica)
             if submit is None:
                 await self.deliver(OccasionPassed(start.occasion))
                 return

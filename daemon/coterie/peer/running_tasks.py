@@ -25,8 +25,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import NotServed
-from coterie_protocols.scheduling.run_numbers import runs_named
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 from coterie_protocols.workflow.sealing import NotSealedForUs
 
@@ -42,7 +41,7 @@ log = structlog.get_logger(__name__)
 class RunningTasks:
     """The tasks that run here, by their claims. Each ends with a `TaskEnded`, whatever happens to it."""
 
-    state: State
+    replica: Replica
     runner: Runner
     blobs: Blobs
     logs: Logs
@@ -67,7 +66,7 @@ class RunningTasks:
         scope = self._scopes[task.claim] = trio.CancelScope()
         nursery.start_soon(self._run, task, copies, scope)
         self.metrics.task_started()
-        self.metrics.jobs.started(task, self.state.run(task.run), self.state.authority, self.wall_ms())
+        self.metrics.jobs.started(task, self.replica.runs, self.wall_ms())
         log_start(task)
 
     def stop(self, effect: StopTask) -> None:
@@ -126,7 +125,7 @@ class RunningTasks:
         return self.unfinished.noted(task.claim)
 
     def _log_end(self, task: StartTask, result: TaskResult | None, reason: str, started_ms: int) -> None:
-        canceller = canceller_of(task, self.state, self.name_of)
+        canceller = canceller_of(task, self.replica.runs, self.name_of)
         took_s = max(0, self.wall_ms() - started_ms) / 1000
         log_end(task, result, reason, self._stops.pop(task.claim, None), canceller, took_s)
 
@@ -135,16 +134,16 @@ class RunningTasks:
             self.blobs,
             task.run,
             self._artifacts_of,
-            caches=lambda: self.state.caches,
+            caches=lambda: self.replica.coterie.caches,
             fetch=lambda blob, depends: copies.need((blob,), (), RETURN_S_MAX if depends else 0.0, task.account),
             put_file=lambda path: copies.quotas.put_file(self.blobs, path, task.account),
         )
 
     def _artifacts_of(self, run: str) -> tuple[Artifact, ...]:
         """The artifacts of a run by its id, or by the number that its steps know it by."""
-        exact = self.state.run(RunId(run))
-        found = [exact] if exact is not None else runs_named(run, self.state.runs) if run.isdecimal() else []
-        return found[0].artifacts(self.state.authority) if len(found) == 1 else ()
+        exact = self.replica.runs.get(RunId(run))
+        found = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
+        return self.replica.runs.artifacts(found[0]) if len(found) == 1 else ()
 
     async def _execute(self, task: StartTask, copies: Copies, store: BlobArtifactStore) -> TaskResult:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)

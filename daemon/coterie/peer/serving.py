@@ -14,7 +14,7 @@ from coterie.ports.tasks import Logs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
 
 CHUNK_BYTES: Final = 64 * 1024
@@ -53,12 +53,12 @@ def server_of(blobs: Blobs, logs: Logs, log_of: LogOf = _none) -> Serve:
     return serve
 
 
-def logs_in(state: State) -> LogOf:
+def logs_in(runs: RunQueries) -> LogOf:
     """The blobs of logs, as the results in the clock name them."""
 
     def log_of(request: LogRequest) -> Cid | None:
-        run = state.run(request.run)
-        done = None if run is None else run.standing(request.task, state.authority).done
+        run = runs.get(request.run)
+        done = None if run is None else runs.result(run, request.task)
         return None if done is None or done.op.attempt != request.attempt else done.op.log
 
     return log_of

@@ -9,7 +9,7 @@ from coterie.peer.worker_tasks import DUTY_NAME
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.effects import StartTask, Stop, StopTask
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.stimuli import TaskResult
 
 if TYPE_CHECKING:
@@ -53,12 +53,12 @@ def log_end(
         log.info(f"{kind} {_ENDS[result.status]}", **told, **({"reason": result.reason} if result.reason else {}))
 
 
-def canceller_of(task: StartTask, state: State, name_of: Callable[[PeerId], str]) -> str:
+def canceller_of(task: StartTask, runs: RunQueries, name_of: Callable[[PeerId], str]) -> str:
     """The member who cancelled the run, or that task of it; empty where nobody did."""
-    run = state.run(task.run)
+    run = runs.get(task.run)
     if run is None:
         return ""
-    said = run.cancellation(state.authority) or run.cancellation(state.authority, task.task)
+    said = runs.cancellation(run) or runs.cancellation(run, task.task)
     return "" if said is None else name_of(said[0].author)
 
 

@@ -142,8 +142,7 @@ class WorkerTasks:
 
     def _may_get(self, number: int, tags: Tags) -> bool:
         """Is a task on its way to a worker, or open for it?"""
-        workers = self._replica.scheduler.claimer.workers
-        return number not in workers.here.waiting or bool(workers.fitting([tags]))
+        return self._replica.local.has_task_for(number, tags)
 
     async def run(self, start: StartTask) -> TaskResult:
         """Hands a task to its worker, and returns what it came to. Raises UserError where it is given back."""
@@ -174,7 +173,7 @@ class WorkerTasks:
     def end_duties(self, reason: str) -> None:
         """Hands the duties of this machine on."""
         for task in self._taken.values():
-            run = self._replica.state.run(task.start.run)
+            run = self._replica.runs.get(task.start.run)
             if run is not None and run.submission is not None and is_duty(run.submission.op):
                 task.lost = reason
                 task.end(TaskResult("success"))

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from coterie_protocols.clock.ops import Artifact, Cache, RunId, Submit
     from coterie_protocols.effects import StartTask, StartWorkflow
     from coterie_protocols.encoding import Cid
-    from coterie_protocols.scheduling.state import State
+    from coterie_protocols.replica.replica import Replica
     from coterie_protocols.stimuli import TaskResult
 
 
@@ -87,7 +87,7 @@ class Runner(Protocol):
 class Launcher(Protocol):
     """Knows registered workflows by their blobs."""
 
-    def prepare(self, start: StartWorkflow, state: State) -> Submit | None:
+    def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
         """The run to submit for an occasion; None where the filters of the workflow want none.
 
         Every blob that `start` names is present, but for the source tree. Raises UserError, BadMessage.

@@ -62,7 +62,7 @@ class Disk:
             bytes_max=limits.bytes_max,
             parts=(*self._blobs(here.kept, named, _in_words(limits)), *folders),
             workflows=tuple(self._workflows(here.kept, named)),
-            kept_runs=tuple(run.id for run in kept_runs(inventory.state)),
+            kept_runs=tuple(run.id for run in kept_runs(inventory.replica)),
             found_bytes=inventory.found_bytes,
         )
 
@@ -88,7 +88,7 @@ class Disk:
                 yield WorkflowSizeView(workflow, size)
 
     def _workflow_of(self, id_: RunId | None) -> str:
-        run = None if id_ is None else self.inventory.state.run(id_)
+        run = None if id_ is None else self.inventory.replica.runs.get(id_)
         return "" if run is None or run.origin is None else run.origin.workflow
 
     async def free(self, bytes_wanted: int, try_only: bool) -> FreedView:

@@ -14,7 +14,7 @@ from coterie.retention.needed import needed_blobs
 from coterie.sandbox.processes.limits import size_text
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.replica import Replica
 
 REMEDY: Final = "`coterie disk free` lets them go by age like all others, the setting `keep: all` keeps all for good"
 FOUND_RUNS_NOTE: Final = "found-runs"
@@ -64,7 +64,7 @@ class Inventory:
     `clock_bytes` tells the size of the clock.
     """
 
-    state: State
+    replica: Replica
     store: Store
     blobs: ListedBlobs
     sources: Callable[[], set[Cid]]
@@ -81,7 +81,7 @@ class Inventory:
 
     async def look(self) -> BlobsHere:
         """Lists what is here now. Raises UserError."""
-        needed = await needed_blobs(self.state)
+        needed = await needed_blobs(self.replica)
         kept = await trio.to_thread.run_sync(self.blobs.kept)
         if self.blobs.found_until_ms() is None:
             self._note_found(kept)
@@ -102,7 +102,7 @@ class Inventory:
 
     def caches(self) -> set[Cid]:
         """The blobs that are caches and nothing else."""
-        return {cache.blob for cache in self.state.removable_caches}
+        return {cache.blob for cache in self.replica.coterie.removable_caches}
 
     def found_ms(self) -> int:
         """Files that were last used before this time stay until the owner decides."""
@@ -120,7 +120,9 @@ class Inventory:
         handed over."""
         found = [blob for blob in kept if blob.used_ms < self.started_ms]
         others = self.caches() | self.sources()
-        self.blobs.give(blob.cid for blob in found if blob.cid not in others and not self.state.names(blob.cid))
+        self.blobs.give(
+            blob.cid for blob in found if blob.cid not in others and not self.replica.coterie.references(blob.cid)
+        )
         self.blobs.note_found(self.started_ms if found else 0)
         if found and not self.has_decided:
             size = size_text(sum(blob.bytes for blob in found))

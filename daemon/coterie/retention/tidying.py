@@ -170,11 +170,11 @@ class Tidying:
 
     async def _forget_doubles(self) -> None:
         """Removes the files of logs that are blobs by now, as the clock says."""
-        state = self.inventory.state
-        for run in filter(None, map(state.run, self.logs.runs())):
+        runs = self.inventory.replica.runs
+        for run in filter(None, map(runs.get, self.logs.runs())):
             await trio.lowlevel.checkpoint()
             for task in run.specs:
-                done = run.standing(task, state.authority).done
+                done = runs.result(run, task)
                 if done is not None and done.op.log is not None and self.blobs.has(done.op.log):
                     files = self.logs.forget(run.id, task, done.op.attempt)
                     self.quotas.forget(files)  # release 0.1.0 charged members for these, too

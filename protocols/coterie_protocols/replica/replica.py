@@ -7,16 +7,15 @@ The machines: `event_log` takes in and writes events, `join_checker` lets newcom
 `event_exchange` syncs, `handover` takes whole clocks over, `prober` looks for lost members, `farewells` parts with
 former ones, `latecomers` removes those whose invitation had ended, `group_keys` has the key of those that remain,
 `own_name` notes what this machine is called, `local_requests` serves our user and runner, `decisions` claims and starts
-tasks.
+tasks. The daemon never touches them: it reads through the `queries` package, and stores through `persistence`.
 """
 
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple, assert_never
+from typing import Final, assert_never
 
 from coterie_protocols.clock.clock import Clock, Headers, NoHeaders
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.clock.ops import Join
 from coterie_protocols.effects import Changed, Disconnect, Effect, Send, TakeOver, TellRefusal, TellTwin
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UnknownKind
@@ -24,14 +23,14 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import SILENT_INTERVALS, Presence, Suspicions
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
-from coterie_protocols.replica.credentials import Credentials, Kept
+from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.decisions import Decisions
 from coterie_protocols.replica.draining import Draining
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.event_log import EventLog, HeadMerger
 from coterie_protocols.replica.excerpts import Excerpts
 from coterie_protocols.replica.farewells import Farewells
-from coterie_protocols.replica.forgetting import Forgetting, Hindrance
+from coterie_protocols.replica.forgetting import Forgetting
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.handover import Handover
 from coterie_protocols.replica.inviting_key import InvitingKey
@@ -40,7 +39,14 @@ from coterie_protocols.replica.latecomers import Latecomers
 from coterie_protocols.replica.local_requests import LocalRequests
 from coterie_protocols.replica.member_requests import MemberRequests
 from coterie_protocols.replica.own_name import OwnName
+from coterie_protocols.replica.persistence import Derived, Persistence
 from coterie_protocols.replica.prober import Prober
+from coterie_protocols.replica.queries.capacity import CapacityQueries
+from coterie_protocols.replica.queries.coterie import CoterieQueries
+from coterie_protocols.replica.queries.local import LocalQueries
+from coterie_protocols.replica.queries.log import LogQueries
+from coterie_protocols.replica.queries.members import MemberQueries
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.replica.takeover import Takeover
@@ -107,14 +113,6 @@ from coterie_protocols.sync.sync import Chance, Recovery, Sync
 
 SUSPICION_SHARES: Final = (1 / 12, 1 / 2)
 """The shortest and the longest suspicion, in leases: the claims of a suspect have ended by then."""
-
-
-class Derived(NamedTuple):
-    """The attributes of clock, state and credentials, as one replica hands them to the next."""
-
-    clock: dict[str, Any]
-    state: dict[str, Any]
-    credentials: Kept
 
 
 class Replica:
@@ -212,27 +210,17 @@ class Replica:
             twin=self.twin,
             group_keys=self.group_keys,
         )
-
-    def derived(self) -> Derived:
-        """All that follows from the events so far, for `load` after the next start of the same code."""
-        return Derived(self.clock.derived(), vars(self.state), self._credentials.kept())
-
-    def lasts(self, event: Event) -> bool:
-        """Must a stored event below the cut stay?"""
-        return self._forgetting.lasts(event)
-
-    def stays(self, event: Event) -> bool:
-        """Does nobody forget a stored event?"""
-        return not self.clock.cut.covers(event.header) or self.lasts(event)
-
-    def held_up_by(self) -> Hindrance | None:
-        """What keeps this peer from letting old runs go."""
-        return self._forgetting.held_up_by()
-
-    @property
-    def in_step(self) -> dict[PeerId, int]:
-        """When each member last had all that this peer had (Unix milliseconds). It is to outlast the daemon."""
-        return self._forgetting.in_step
+        self.runs = RunQueries(self.state)
+        self.members = MemberQueries(
+            self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials
+        )
+        self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.inviting)
+        self.capacity = CapacityQueries(self.scheduler)
+        self.local = LocalQueries(self.me, self.state, self.scheduler, self.twin)
+        self.log = LogQueries(self.clock, self.state, self._forgetting)
+        self.persistence = Persistence(
+            self.clock, self.state, self._credentials, self._forgetting, self.group_keys, self.peer_exchange
+        )
 
     def load(self, events: Iterable[bytes], killed_during: Iterable[Cid] = (), derived: Derived | None = None) -> None:
         """Takes in what this peer stored earlier; the bytes were verified when they were stored.
@@ -494,11 +482,6 @@ class Replica:
     def say_goodbye(self, now: Instant) -> list[Effect]:
         """The last announcement: others need not wait for this peer any more."""
         return self._contacts.say_goodbye(now)
-
-    def invited_labels(self, member: PeerId) -> tuple[str, ...]:
-        """The labels that a member got by its invitation."""
-        entry = self._credentials.entry_of(member).ops[0]
-        return entry.certificate.labels if isinstance(entry, Join) else ()
 
     def lineage(self) -> tuple[Event, ...]:
         """The entries that made this peer a member: the genesis, those of the issuers in between, and its own."""

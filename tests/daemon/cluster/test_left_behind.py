@@ -31,12 +31,12 @@ def aged(stage: Stage, days: int = 30) -> None:
 def stage(monkeypatch: pytest.MonkeyPatch) -> Stage:
     monkeypatch.setattr(forgetting, "WORTH_IT", 1)
     stage = Stage(coterie(), 1, wall_ms=NOW_MS)
-    stage.replica.in_step.update({key(member).peer_id: NOW_MS for member in (1, 2, 3)})
+    stage.replica.persistence.in_step.update({key(member).peer_id: NOW_MS for member in (1, 2, 3)})
     return stage
 
 
 def test_a_member_that_is_away_is_named_with_what_helps(stage: Stage) -> None:
-    stage.replica.in_step[key(3).peer_id] = NOW_MS - 40 * DAY_MS
+    stage.replica.persistence.in_step[key(3).peer_id] = NOW_MS - 40 * DAY_MS
     aged(stage)
     assert hindrance(stage.replica) == (
         "peer 3 has been away since 2026-12-06, and may know more runs: "
@@ -48,7 +48,7 @@ def test_nobody_is_named_while_all_is_well_or_there_is_little_to_forget(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forgetting, "WORTH_IT", 100)
-    stage.replica.in_step[key(3).peer_id] = NOW_MS - 40 * DAY_MS
+    stage.replica.persistence.in_step[key(3).peer_id] = NOW_MS - 40 * DAY_MS
     aged(stage)
     assert hindrance(stage.replica) is None
     assert outdated(stage.replica) == {}

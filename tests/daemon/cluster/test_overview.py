@@ -147,7 +147,7 @@ async def test_now_has_what_waits_for_more_than_its_needs(past: Past) -> None:
 async def test_a_row_of_what_was_before_a_change_is_not_kept(past: Past) -> None:
     run = past.run(of_branch("main"))
     home = House(past.folder, past.pen, slots=0).home
-    index = run_index.RunIndex(home.replica.state, home.peer.changes)
+    index = run_index.RunIndex(home.replica.runs, home.peer.changes)
     await index.refresh()
     before = index.listed(run)
     home.peer.changes.tell(run)

@@ -40,10 +40,10 @@ async def reporting(house, sender, later_ms=0, duties=None):
         await trio.lowlevel.checkpoint()
         return sender
 
-    state = house.home.replica.state
-    wall_ms = lambda: max(run.submission.header.time_ms for run in state.runs) + later_ms  # noqa: E731
+    runs = house.home.replica.runs
+    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.all) + later_ms  # noqa: E731
     reporter = Reporter(
-        state,
+        runs,
         house.service,
         house.home.peer.changes.watch,
         duties or LoneDuties(),

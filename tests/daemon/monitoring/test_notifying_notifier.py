@@ -55,7 +55,7 @@ async def notifying(house, target, duties=None, note=None):
         topic=TOPIC,
         shown="https://…",
         scope=Scope(),
-        state=house.home.replica.state,
+        replica=house.home.replica,
         watch=house.home.peer.changes.watch,
         duties=duties or LoneDuties(),
         explained=Explainer(house.service, lambda peer: "here").explained,

@@ -31,8 +31,8 @@ class History:
 
     def told(self, since_ms=0):
         """Lists the changes that are still to be told, by the names of the runs."""
-        state = Home(self.pen).replica.state
-        changes = ResultChanges(state, state.notes(TOPIC), since_ms).missed()
+        replica = Home(self.pen).replica
+        changes = ResultChanges(replica.runs, replica.coterie.notes(TOPIC), since_ms).missed()
         by_run = {run: name for name, run in self.names.items()}
         return [(by_run[change.run], change.result) for change in changes]
 
@@ -93,8 +93,8 @@ def test_what_ended_before_the_target_was_named_is_no_news():
 def test_a_successor_goes_on_from_the_notes():
     history = History()
     history.ran("failed", "failure", 1_000)
-    state = Home(history.pen).replica.state
-    (change,) = ResultChanges(state, {}, 0).missed()
+    replica = Home(history.pen).replica
+    (change,) = ResultChanges(replica.runs, {}, 0).missed()
     history.pen.write(1, Note(TOPIC, {change.subject.key: change.note}))
     assert history.told() == []
     history.ran("still", "failure", 2_000)
@@ -107,12 +107,12 @@ def test_notes_that_come_from_another_part_of_the_network_spare_a_repetition():
     history = History()
     history.ran("failed", "failure", 1_000)
     history.ran("fixed", "success", 2_000)
-    state = Home(history.pen).replica.state
-    failed, fixed = ResultChanges(state, {}, 0).missed()
-    assert not is_told(failed, {}, state)
+    replica = Home(history.pen).replica
+    failed, fixed = ResultChanges(replica.runs, {}, 0).missed()
+    assert not is_told(failed, {}, replica.runs)
     history.pen.write(1, Note(TOPIC, {failed.subject.key: failed.note}))
-    state = Home(history.pen).replica.state
-    assert [is_told(each, state.notes(TOPIC), state) for each in (failed, fixed)] == [True, False]
+    replica = Home(history.pen).replica
+    assert [is_told(each, replica.coterie.notes(TOPIC), replica.runs) for each in (failed, fixed)] == [True, False]
 
 
 def test_a_run_without_facts_is_known_by_its_title():
@@ -128,10 +128,10 @@ def test_a_target_may_want_to_hear_of_some_branches_events_or_repositories_alone
     history.ran("nightly", "failure", event="schedule")
     history.ran("topic", "failure", facts=replace(MAIN, ref="refs/heads/topic/x"))
     history.ran("other", "failure", facts=replace(MAIN, repository="github.com/acme/other"))
-    state = Home(history.pen).replica.state
+    replica = Home(history.pen).replica
 
     def told(**scope):
-        changes = ResultChanges(state, {}, 0, Scope(**scope)).missed()
+        changes = ResultChanges(replica.runs, {}, 0, Scope(**scope)).missed()
         return [name for name, run in history.names.items() if run in {change.run for change in changes}]
 
     assert told() == [*history.names]

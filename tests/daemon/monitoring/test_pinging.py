@@ -48,10 +48,10 @@ def test_a_service_that_keeps_texts_gets_the_whole_reason():
 
 def signs(pen, now_ms=1_000):
     """Lists the ping that each run gives rise to."""
-    state = Home(pen).replica.state
-    runs = ScheduledRuns(state)
-    found = [runs.sign(run.id, now_ms) for run in state.runs]
-    assert [runs.sign(run.id, now_ms) for run in state.runs] == [None] * len(found), "each sign is told once"
+    queries = Home(pen).replica.runs
+    runs = ScheduledRuns(queries)
+    found = [runs.sign(run.id, now_ms) for run in queries.all]
+    assert [runs.sign(run.id, now_ms) for run in queries.all] == [None] * len(found), "each sign is told once"
     return [None if sign is None else (sign.event, sign.workflow, sign.ran_by) for sign in found]
 
 

@@ -5,7 +5,6 @@ from typing import Any
 
 from contracts.event_pen import history, signing_key
 from coterie.peer.history import DAY_MS, MARKS_NOTE, MARKS_WITHOUT_DAYS_MAX, History
-from coterie_protocols.clock.cut import Cut
 from coterie_protocols.identity import PeerId
 from simulation.memory_store import MemoryStore
 
@@ -20,10 +19,14 @@ class Machine:
     def __init__(self, days: float | None = 30.0) -> None:
         self.store, self.now_ms = MemoryStore(), START_MS
         self.replica: Any = SimpleNamespace(
-            in_step=dict[PeerId, int](),
-            state=SimpleNamespace(heeded=(), is_excerpt=False),
-            clock=SimpleNamespace(cut=Cut(), forgot=lambda *_: None),
-            lasts=lambda _: False,
+            log=SimpleNamespace(is_partial=False),
+            persistence=SimpleNamespace(
+                in_step=dict[PeerId, int](),
+                checkpoints=(),
+                horizon={},
+                record_pruned=lambda *_: None,
+                lasts=lambda _: False,
+            ),
         )
         self.history = History(self.replica, self.store, self.deliver, lambda: self.now_ms, days, 7.0)
 
@@ -79,13 +82,13 @@ def test_a_clock_that_was_taken_over_is_young() -> None:
 async def test_what_lies_below_the_cut_leaves_the_store_also_after_a_kill() -> None:
     machine = Machine()
     machine.live(100)
-    machine.replica.clock.cut.seqs[ME] = 60
-    machine.replica.state.heeded = (EVENTS[70].cid,)
+    machine.replica.persistence.horizon = {ME: 60}
+    machine.replica.persistence.checkpoints = (EVENTS[70].cid,)
     await machine.history.forget()
     assert machine.store.count() == 40
     assert machine.store.forgotten() == (EVENTS[70],)
-    machine.replica.clock.cut.seqs[ME] = 80
-    machine.replica.state.heeded = (EVENTS[90].cid,)
+    machine.replica.persistence.horizon = {ME: 80}
+    machine.replica.persistence.checkpoints = (EVENTS[90].cid,)
     await machine.history.drop()  # as a start does
     assert machine.store.count() == 20
     assert machine.store.forgotten() == (EVENTS[90],)
@@ -94,7 +97,7 @@ async def test_what_lies_below_the_cut_leaves_the_store_also_after_a_kill() -> N
 async def test_who_keeps_all_notes_the_cut_and_drops_nothing() -> None:
     machine = Machine(days=None)
     machine.live(100)
-    machine.replica.clock.cut.seqs[ME] = 60
-    machine.replica.state.heeded = (EVENTS[70].cid,)
+    machine.replica.persistence.horizon = {ME: 60}
+    machine.replica.persistence.checkpoints = (EVENTS[70].cid,)
     await machine.history.forget()
     assert (machine.store.count(), machine.store.forgotten()) == (100, (EVENTS[70],))

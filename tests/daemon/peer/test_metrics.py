@@ -116,14 +116,14 @@ def test_jobs_are_measured_by_workflow_from_when_they_could_begin() -> None:
     submitted = pen.events[-1].header.time_ms
     claimed = pen.write(1, claim(run, "build"))
     pen.write(1, replace(done(run, claimed, task="build"), ended_ms=submitted + 60_000))
-    state = Home(pen).replica.state
+    runs = Home(pen).replica.runs
     metrics = Metrics()
     job = StartTask(
         run, "test", "test", 1, claimed.cid, "job", "ci.yml", "push", key(1).peer_id, claimed.cid, None, {}, {}
     )
-    metrics.jobs.started(job, state.run(run), state.authority, submitted + 67_000)
-    metrics.jobs.started(replace(job, attempt=2), state.run(run), state.authority, submitted + 900_000)
-    metrics.jobs.started(replace(job, worker=1), state.run(run), state.authority, submitted + 900_000)
+    metrics.jobs.started(job, runs, submitted + 67_000)
+    metrics.jobs.started(replace(job, attempt=2), runs, submitted + 900_000)
+    metrics.jobs.started(replace(job, worker=1), runs, submitted + 900_000)
     metrics.jobs.ended(job, "success", 12.0)
     metrics.jobs.ended(job, "cancelled", 900.0)
     for number in range(100):

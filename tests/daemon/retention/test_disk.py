@@ -28,7 +28,7 @@ class Keeper:
         self.limits = Limits(30.0, None)
         home = self.house.home
         self.inventory = Inventory(
-            state=home.replica.state,
+            replica=home.replica,
             store=home.store,
             blobs=self.house.blobs,
             sources=set,

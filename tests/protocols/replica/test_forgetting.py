@@ -142,7 +142,7 @@ def written(stage: Stage, known: Sequence[Event]) -> list[Checkpoint]:
 
 def in_step(stage: Stage, *members: int) -> None:
     """These members had all that there is a moment ago."""
-    stage.replica.in_step.update({key(member).peer_id: stage.instant().wall_ms for member in members})
+    stage.replica.persistence.in_step.update({key(member).peer_id: stage.instant().wall_ms for member in members})
 
 
 @pytest.mark.usefixtures("_few")
@@ -194,7 +194,7 @@ def test_a_member_that_is_away_holds_it_up_for_a_year() -> None:
     in_step(stage, 2)
     old = HistoryAged(cut_of(known), 0, cut_of(known), 100, 10**12 - 1_000)
     stage.handle(old)
-    assert stage.replica.held_up_by() == Hindrance("away", key(3).peer_id)
+    assert stage.replica.log.pruning_blocker() == Hindrance("away", key(3).peer_id)
     assert runs(stage) == 5
     in_step(stage, 3)
     stage.handle(replace(old, old_ms=stage.instant().wall_ms + 1_000))
@@ -220,7 +220,7 @@ def test_a_member_with_an_older_release_holds_it_up() -> None:
     in_step(stage, 2, 3)
     stage.connect(2)
     assert written(stage, list(pen.events)) == []
-    assert stage.replica.held_up_by() == Hindrance("release", key(2).peer_id)
+    assert stage.replica.log.pruning_blocker() == Hindrance("release", key(2).peer_id)
 
 
 @pytest.mark.usefixtures("_few")
@@ -230,7 +230,7 @@ def test_a_young_branch_of_an_old_log_holds_it_up() -> None:
     stage = Stage(pen, 1)
     in_step(stage, 2, 3)
     stage.handle(replace(aged(known), branches=frozenset([key(3).peer_id])))
-    assert stage.replica.held_up_by() == Hindrance("fork", key(3).peer_id)
+    assert stage.replica.log.pruning_blocker() == Hindrance("fork", key(3).peer_id)
     assert runs(stage) == 5
 
 
@@ -280,7 +280,11 @@ def test_an_older_release_that_lacks_it_is_asked_to_update() -> None:
 def kept(giver: Stage) -> list[Event]:
     """Lists the events that a peer still has after it forgot some."""
     cut = giver.replica.clock.cut
-    return [event for event in giver.saved.values() if not cut.covers(event.header) or giver.replica.lasts(event)]
+    return [
+        event
+        for event in giver.saved.values()
+        if not cut.covers(event.header) or giver.replica.persistence.lasts(event)
+    ]
 
 
 def behind(pen: Pen) -> Stage:
@@ -405,7 +409,7 @@ def test_there_a_member_of_the_version_before_holds_it_up(crowd: Pen) -> None:
     in_step(stage, *range(2, 2 + PART_AUTHORS_MAX))
     stage.announce(2, version=HEEDS_CHECKPOINTS)
     stage.handle(aged(crowd.events))
-    assert stage.replica.held_up_by() == Hindrance("release", key(2).peer_id)
+    assert stage.replica.log.pruning_blocker() == Hindrance("release", key(2).peer_id)
 
 
 def test_a_checkpoint_has_room_for_all_that_it_may_hold() -> None:

@@ -70,7 +70,9 @@ def whole(stage: Stage, giver: Stage) -> list[Effect]:
     for _, message in sends(answer):
         stage.tell(giver.me, message)
     (part,) = of(answer, SendPart)
-    events = [event.data for event in giver.saved.values() if not part.but_old or giver.replica.stays(event)]
+    events = [
+        event.data for event in giver.saved.values() if not part.but_old or giver.replica.persistence.stays(event)
+    ]
     stage.tell(giver.me, ClockPart(tuple(events), 99))
     return stage.tell(giver.me, ClockPart((), 99))
 
@@ -315,7 +317,7 @@ def test_it_gets_an_excerpt_of_a_clock_that_has_forgotten(monkeypatch: pytest.Mo
     monkeypatch.setattr(forgetting, "WORTH_IT", 10)
     pen = busy()
     giver = Stage(pen, FOUNDER)
-    giver.replica.in_step.update(dict.fromkeys(giver.replica.state.members, giver.instant().wall_ms))
+    giver.replica.persistence.in_step.update(dict.fromkeys(giver.replica.state.members, giver.instant().wall_ms))
     seqs = {author: tip.seq for author, tip in giver.replica.clock.frontier.items()}
     giver.handle(HistoryAged(seqs, 1_000, seqs, giver.replica.clock.heads[0].lamport, 1_000))
     assert giver.replica.clock.cut

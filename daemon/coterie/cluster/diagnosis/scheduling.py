@@ -29,8 +29,7 @@ def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, 
         return ()
     told = list[tuple[PeerId, str]]()
     for peer, why in _refusal_by_each(spec, replica, run):
-        candidates = replica.scheduler.candidates
-        if not why and (candidates.slots_of(peer) or candidates.drains(peer)):
+        if not why and (replica.capacity.slots_of(peer) or replica.capacity.is_draining(peer)):
             return ()
         told.append((peer, why or TAKES_NONE))
     return _group_obstacles(told) if any(why != TAKES_NONE for _, why in told) else ()
@@ -47,9 +46,9 @@ def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, 
 
 def _obstacle(replica: Replica, peer: PeerId, free: int) -> str:
     """The reason why a machine that may run a job does not."""
-    if peer != replica.me and not replica.presence.alive(peer):
+    if not replica.members.is_online(peer):
         return "is away"
-    slots = replica.scheduler.candidates.slots_of(peer)
+    slots = replica.capacity.slots_of(peer)
     if not slots:
         return "takes no jobs"
     return "" if free > 0 else f"all its slots are taken: {slots}"
@@ -67,23 +66,19 @@ def _refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tup
     """Each member that works, with why it may not run a task; empty for one that may."""
     if gate_of(spec) is not None:
         spec = replace(spec, labels=())  # they name approvers; those of the job come with the approval
-    facts = replica.scheduler.candidates.facts_of(run, spec)
-    return ((peer, _refusal_by(peer, spec, facts, replica, run)) for peer in _workers(replica))
-
-
-def _workers(replica: Replica) -> list[PeerId]:
-    return [peer for peer in replica.state.members if replica.state.authority.may(peer, "work")]
+    facts = replica.capacity.facts_of(run, spec)
+    return ((peer, _refusal_by(peer, spec, facts, replica, run)) for peer in replica.members.with_role("work"))
 
 
 def _refusal_by(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
-    candidates = replica.scheduler.candidates
-    lacking = [label for label in spec.labels if not candidates.offers(peer, frozenset((label.lower(),)))]
+    capacity = replica.capacity
+    lacking = [label for label in spec.labels if not capacity.offers(peer, [label])]
     if lacking:
-        heard = peer == replica.me or replica.presence.sighting(peer).announcement is not None
+        heard = peer == replica.me or replica.members.status(peer).version is not None
         return f"{'does not offer' if heard else 'is away, and joined without'} {', '.join(lacking)}"
-    why = candidates.refusal_by(peer, facts)
-    full = replica.scheduler.claimer.limits_at(peer, run.submission.header.author, DISK)
+    why = capacity.policy_rejection(peer, facts)
+    full = capacity.limits_at(peer, run.submission.header.author, DISK)
     return f"policy: {why}" if why else limits_in_words(full)
 
 
@@ -105,11 +100,10 @@ def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool =
     assert run.submission is not None, "only submitted runs are shown"
     if (tags := tags_of(run.submission.op)) is not None:
         return _worker_awaited(tags, view, replica, run)
-    wanted = frozenset(label.lower() for label in view.spec.labels)
-    workers = _workers(replica)
+    workers = replica.members.with_role("work")
     if not workers:
         return "no member of the coterie may work: invite one with the role `work`"
-    if not any(replica.scheduler.candidates.offers(peer, wanted) for peer in workers):
+    if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         return f"no member offers the labels {', '.join(view.spec.labels)}"
     if is_refused:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
@@ -119,14 +113,14 @@ def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool =
 
 def _why_they_wait(willing: Sequence[PeerId], replica: Replica, run: Run) -> str:
     """Says why none of the members that may run a task has begun it; empty where one is about to."""
-    candidates, name_of = replica.scheduler.candidates, replica.scheduler.name_of
-    taking = [peer for peer in willing if candidates.slots_of(peer)]
+    capacity, name_of = replica.capacity, replica.members.name_of
+    taking = [peer for peer in willing if capacity.slots_of(peer)]
     if not taking:
-        draining = [name_of(peer) for peer in willing if candidates.drains(peer)]
+        draining = [name_of(peer) for peer in willing if capacity.is_draining(peer)]
         if draining:
             return f"{listed(draining)} could run it, but takes nothing new: see `coterie status` there"
         return "no fitting member takes jobs: see `coterie status` on each"
-    here = [peer for peer in taking if peer == replica.me or replica.presence.alive(peer)]
+    here = [peer for peer in taking if replica.members.is_online(peer)]
     busy = _why_busy(here, replica, run) if here else "the members that may run it are away"
     away = [name_of(peer) for peer in taking if peer not in here] if busy else []
     return f"{busy}{'; away' if here else ''}: {listed(away)}" if away else busy
@@ -135,34 +129,34 @@ def _why_they_wait(willing: Sequence[PeerId], replica: Replica, run: Run) -> str
 def _why_busy(here: Sequence[PeerId], replica: Replica, run: Run) -> str:
     """Says why these members, which are there, take no more now."""
     assert run.submission is not None, "only submitted runs are shown"
-    scheduler, submission = replica.scheduler, run.submission
-    if scheduler.candidates.alone() and scheduler.candidates.needs_company(submission.op.care != "normal"):
+    capacity, submission = replica.capacity, run.submission
+    if capacity.is_blocked_by_isolation(at_most_once=submission.op.care != "normal"):
         return "starts only while another member is in reach"
-    slots = scheduler.claimer.free_slots()
+    slots = capacity.free_slots()
     free = [peer for peer in here if slots.get(peer, 0) > 0]
     if not free:
-        whose = scheduler.name_of(here[0]) if len(here) == 1 else f"the {len(here)} fitting members"
+        whose = replica.members.name_of(here[0]) if len(here) == 1 else f"the {len(here)} fitting members"
         return f"all slots of {whose} are taken"
-    if all(scheduler.claimer.limits_at(peer, submission.header.author, RUNNING) for peer in free):
+    if all(capacity.limits_at(peer, submission.header.author, RUNNING) for peer in free):
         return "the machines with free slots already run as many tasks of this submitter as they allow"
-    if run.id in scheduler.claimer.unfit:
-        return f"another member has to run it: {scheduler.claimer.unfit[run.id]}"
+    if (reason := capacity.ineligibility(run.id)) is not None:
+        return f"another member has to run it: {reason}"
     return ""
 
 
 def _worker_awaited(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
     """Names the worker that a task waits for."""
-    candidates, name_of = replica.scheduler.candidates, replica.scheduler.name_of
-    here = [peer for peer in replica.state.members if peer == replica.me or replica.presence.alive(peer)]
-    fitting = [peer for peer in here if candidates.has_worker(peer, tags, free=True)]
-    facts = candidates.facts_of(run, view.spec)
-    refused = {peer: why for peer in fitting if (why := candidates.refusal_by(peer, facts))}
+    capacity, name_of = replica.capacity, replica.members.name_of
+    here = replica.members.online
+    fitting = [peer for peer in here if capacity.has_worker(peer, tags, free=True)]
+    facts = capacity.facts_of(run, view.spec)
+    refused = {peer: why for peer in fitting if (why := capacity.policy_rejection(peer, facts))}
     if fitting and len(refused) < len(fitting):
         free = [name_of(peer) for peer in fitting if peer not in refused]
         return f"waits to be claimed by a worker on {listed(free)}"
     if refused:
         return "; ".join(f"{name_of(peer)} has a worker, and a policy: {why}" for peer, why in refused.items())
-    if busy := [name_of(peer) for peer in here if candidates.has_worker(peer, tags)]:
+    if busy := [name_of(peer) for peer in here if capacity.has_worker(peer, tags)]:
         return f"waits for a worker: those on {listed(busy)} are busy"
     wanted = "".join(f" --tag {tag}" for tag in sorted(tags))
     return f"waits for a worker, and there is none: coterie task next --wait{wanted}"

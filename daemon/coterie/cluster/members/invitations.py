@@ -53,18 +53,17 @@ def make_invitation(
     expires_ms = -(-terms.expires_ms // 1000) * 1000  # a short token has whole seconds
     certificate = issue_certificate(
         key,
-        coterie=replica.clock.coterie,
+        coterie=replica.coterie.id,
         invite=invite_key(secret).peer_id,
         roles=tuple(role for role in ROLE_BITS if role in terms.roles),
         labels=terms.labels,
         expires_ms=expires_ms,
         uses=terms.uses,
     )
-    lineage = replica.inviting.lineage()
+    lineage = replica.coterie.inviting_lineage()
     entry = IssuerEntry(lineage[-1].cid, lineage[-1].header.lamport)
     own = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
-    name, group_key = replica.state.coterie_name, replica.group_keys.current
-    group_secret = group_key.secret if group_key else b""
+    name, group_secret = replica.coterie.name, replica.coterie.group_secret
     short = shortened(Invitation(certificate, secret, entry, name, tuple(contacts), newcomer, group_secret))
     token = invitation_to_text(short)
     long_token = token_to_text(LongToken(lineage, certificate, invite_key(secret).seed, own))

@@ -25,12 +25,12 @@ class OlderReleases:
 
     def members(self) -> frozenset[PeerId]:
         """Those of the members that are known to run one."""
-        replica = self._peer.replica
-        heard = {peer: replica.presence.sighting(peer).announcement for peer in replica.state.members}
+        members = self._peer.replica.members
+        versions = {peer: members.status(peer).version for peer in members}
         return frozenset(
             peer
-            for peer, said in heard.items()
-            if (peer in self._kept if said is None else said.version < HEEDS_REMOVALS)
+            for peer, version in versions.items()
+            if (peer in self._kept if version is None else version < HEEDS_REMOVALS)
         )
 
     async def run(self) -> None:

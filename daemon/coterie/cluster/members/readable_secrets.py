@@ -16,7 +16,7 @@ from coterie.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.sealing import NotSealedForUs, open_sealed_untrusted, recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
@@ -31,10 +31,10 @@ class Sealed:
     author: PeerId
 
 
-async def sealed_in(state: State) -> list[Sealed]:
+async def sealed_in(replica: Replica) -> list[Sealed]:
     """The plans of the newest runs, and all registered workflows."""
-    found = [Sealed(each.op.workflow, each.header.author) for each in state.registrations.values()]
-    for run in islice(reversed(state.runs), BLOBS_READ_MAX):
+    found = [Sealed(each.op.workflow, each.header.author) for each in replica.coterie.registrations.values()]
+    for run in islice(reversed(replica.runs.all), BLOBS_READ_MAX):
         await trio.lowlevel.checkpoint()  # the records of an old run may have to be read
         if run.submission is not None:
             found.append(Sealed(run.submission.op.plan, run.submission.header.author))

@@ -33,7 +33,7 @@ class SealingAnew:
         looked_for = frozenset[PeerId]()
         with self.peer.changes.watch() as changes:
             while True:
-                former = frozenset(self.peer.replica.state.authority.former)
+                former = frozenset(self.peer.replica.members.former)
                 if former - looked_for and self.peer.replica.me not in former:
                     await self._look(former)
                     looked_for = former
@@ -41,7 +41,7 @@ class SealingAnew:
                 await changes.wait()
 
     async def _look(self, former: frozenset[PeerId]) -> None:
-        for name, known in tuple(self.peer.replica.state.registrations.items()):
+        for name, known in tuple(self.peer.replica.coterie.registrations.items()):
             if known.header.author != self.peer.replica.me:
                 continue
             try:
@@ -60,9 +60,7 @@ class SealingAnew:
             workflow = decode_registration_untrusted(file.read())
         if not workflow.secrets or former.isdisjoint(recipients_untrusted(workflow.secrets)):
             return None
-        state, me = self.peer.replica.state, self.peer.replica.me
-        may = state.authority.may
-        readers = [each for each in state.members if may(each, "work") or may(each, "submit")]
+        me, readers = self.peer.replica.me, self.peer.replica.members.with_role("work", "submit")
         values = open_sealed_untrusted(workflow.secrets, me, self.key)
         sealed = seal(values, me, readers, secrets.token_bytes(RANDOM_BYTES))
         return replace(op, workflow=self.blobs.put(registration_to_bytes(replace(workflow, secrets=sealed))))

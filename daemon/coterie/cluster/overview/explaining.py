@@ -9,7 +9,6 @@ from coterie.cluster.daemon_service import Service
 from coterie.cluster.diagnosis.scheduling import find_obstacles
 from coterie.cluster.diagnosis.waiting import NOT_STARTED, explain_waiting
 from coterie.cluster.overview.views import ExplainView, WaitingView
-from coterie.cluster.view_building import name_of
 from coterie.cluster.views import RunView
 from coterie_protocols.clock.ops import RunId
 
@@ -23,10 +22,10 @@ EXPLAINED_MAX: Final = 100
 def explained(service: Service, view: RunView) -> ExplainView:
     """Explains why the jobs of a run wait, the first hundred of them."""
     replica = service.peer.replica
-    found = replica.state.run(RunId(view.run))
+    found = replica.runs.get(RunId(view.run))
     assert found is not None, "it has just been shown"
-    names: dict[str, str] = {peer: name_of(replica, peer) for peer in replica.state.members}
-    free = replica.scheduler.claimer.free_slots()
+    names: dict[str, str] = {peer: replica.members.name_of(peer) for peer in replica.members}
+    free = replica.capacity.free_slots()
     jobs: list[JobDocument] = from_json(to_json(view.jobs))
     waiting = (
         WaitingView(

@@ -21,7 +21,6 @@ from coterie.cluster.overview.views import (
     RunRow,
     RunRowsView,
 )
-from coterie.cluster.view_building import name_of
 from coterie.cluster.views import JobView, MemberView, RunView
 from coterie_protocols.identity import PeerId
 
@@ -83,8 +82,8 @@ class Overview:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._replica = service.peer.replica
-        self._index = RunIndex(self._replica.state, service.peer.changes)
-        self.logs = LogPages(service, service.has_log, PlannedSteps(self._replica.state, service.blobs).titles)
+        self._index = RunIndex(self._replica.runs, service.peer.changes)
+        self.logs = LogPages(service, service.has_log, PlannedSteps(self._replica.runs, service.blobs).titles)
         self._failures = Failures(service, self.logs)
         self._rows = RunRows(service, self._failures)
         self._last: _Picture | None = None
@@ -160,7 +159,7 @@ class Overview:
     def _words(self, listed: Listed, with_commit: bool) -> str:
         assert listed.run.origin is not None, "only submitted runs are listed"
         commit = self._rows.commit(listed) if with_commit else AboutCommit()
-        submitter = name_of(self._replica, listed.run.origin.submitter)
+        submitter = self._replica.members.name_of(listed.run.origin.submitter)
         return f"{listed.words}\0{commit.sha}\0{commit.title}\0{submitter}".casefold()
 
     async def row(self, run: str) -> RunRow:
@@ -179,7 +178,7 @@ class Overview:
             job=job.id,
             status=job.status,
             peer=job.peer,
-            machine=name_of(self._replica, PeerId(job.peer)) if job.peer else "",
+            machine=self._replica.members.name_of(PeerId(job.peer)) if job.peer else "",
             started_at=job.started_at,
             submitted_at=run.submitted_at,
             step=job.step,

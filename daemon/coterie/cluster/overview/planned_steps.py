@@ -12,7 +12,7 @@ from coterie.runner.steps.step_context import written_title
 from coterie.runner.steps.step_use import StepUse
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.workflow.model import Step
 
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?(?:\}\}|$)", re.DOTALL)
@@ -22,7 +22,7 @@ _EXPRESSION: Final = re.compile(r"\$\{\{.*?(?:\}\}|$)", re.DOTALL)
 class PlannedSteps:
     """The steps in the plans of runs, as far as these plans are in `blobs`."""
 
-    state: State
+    runs: RunQueries
     blobs: Blobs
     _plans: Plans = field(init=False)
 
@@ -31,7 +31,7 @@ class PlannedSteps:
 
     def titles(self, run: str, job: str) -> Sequence[Title]:
         """The titles of a job's steps, in their order; none where the plan is not here."""
-        submitted = self.state.run(RunId(run))
+        submitted = self.runs.get(RunId(run))
         if submitted is None or submitted.submission is None or not self.blobs.has(submitted.submission.op.plan):
             return ()
         try:

@@ -13,9 +13,8 @@ from coterie.system.changes import Changes, Watcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
-from coterie_protocols.membership.authority import Authority
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import is_for_workers
 
 NAMES_MAX: Final = 100
@@ -78,13 +77,13 @@ class Listed:
 
 
 class RunIndex:
-    """The runs of `state`. It hears of `changes` from the first question on, and looks at them with the next one."""
+    """The runs of `queries`. It hears of `changes` from the first question on, and looks at them with the next one."""
 
-    def __init__(self, state: State, changes: Changes[RunId | None]) -> None:
-        self._state = state
+    def __init__(self, queries: RunQueries, changes: Changes[RunId | None]) -> None:
+        self._queries = queries
         self._changes = changes
         self._heard = _LatestChanges()
-        self._authority: Authority | None = None
+        self._epoch: object = None
         self._runs = _Runs([], {})
         self._names: Names | None = None
         self.version = 0
@@ -98,9 +97,9 @@ class RunIndex:
             heard, missed = self._heard.take_all()
             self.version += bool(heard or missed)
             changed, runs = [each for each in heard if each is not None], self._runs
-            if missed or self._authority is not self._state.authority:
-                self._authority = self._state.authority
-                changed, runs = [run.id for run in self._state.runs], _Runs([], {})
+            if missed or self._epoch is not self._queries.epoch:
+                self._epoch = self._queries.epoch
+                changed, runs = [run.id for run in self._queries.all], _Runs([], {})
             for number, run in enumerate(changed):
                 self._take(run, runs)
                 if number % AT_A_TIME == AT_A_TIME - 1:
@@ -132,7 +131,7 @@ class RunIndex:
         return self._names
 
     def _take(self, id_: RunId, runs: "_Runs") -> None:
-        run, known = self._state.run(id_), runs.listed.get(id_)
+        run, known = self._queries.get(id_), runs.listed.get(id_)
         if run is None or is_for_workers(run):
             if known is not None:  # it is forgotten
                 del runs.listed[id_], runs.order[bisect_left(runs.order, _place(known.run))]
@@ -140,10 +139,10 @@ class RunIndex:
         elif known is None:
             insort(runs.order, _place(run))
             self._names = None
-            runs.listed[id_] = _listed(run, run.status(self._state.authority))
+            runs.listed[id_] = _listed(run, self._queries.status(run))
         else:
             # Another one: whoever makes a row of the one before keeps it there.
-            runs.listed[id_] = replace(known, status=run.status(self._state.authority), row=None)
+            runs.listed[id_] = replace(known, status=self._queries.status(run), row=None)
 
 
 class _Runs(NamedTuple):

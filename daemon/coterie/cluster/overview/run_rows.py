@@ -11,7 +11,7 @@ from coterie.cluster.overview.commits import AboutCommit, commit_in
 from coterie.cluster.overview.failures import Failures
 from coterie.cluster.overview.run_index import Listed
 from coterie.cluster.overview.views import RunRow
-from coterie.cluster.view_building import name_of, run_view
+from coterie.cluster.view_building import run_view
 from coterie.cluster.views import RunView
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
@@ -52,7 +52,7 @@ class RunRows:
             tag=listed.tag,
             commit=commit.sha,
             title=commit.title,
-            submitter=name_of(self._replica, PeerId(run.submitter)),
+            submitter=self._replica.members.name_of(PeerId(run.submitter)),
             submitted_at=run.submitted_at,
             ended_at=run.ended_at,
             jobs=Counter(job.status for job in run.jobs),

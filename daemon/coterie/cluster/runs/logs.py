@@ -16,7 +16,6 @@ from coterie_protocols.errors import NotFound, TryLater, names_like, some
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import gate_of
-from coterie_protocols.scheduling.reruns import kept_from
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord
 from coterie_protocols.sync.requests import LogRequest, encode_request
@@ -39,7 +38,7 @@ class RunLogs:
         """A job's output from whichever peer has it; `attempt` None is the one that counts. Raises NotFound."""
         claim = self._attempt(run, self._task(run, job), attempt)
         task, number = claim.op.task, claim.op.attempt
-        done = run.standing(task, self.replica.state.authority).done
+        done = self.replica.runs.result(run, task)
         log = _log_of(claim, done)
         if done is not None and log is None and (spec := run.specs.get(task)) is not None and gate_of(spec) is not None:
             raise NotFound(f"{spec.job} printed nothing, since it never ran: {done.op.reason}")
@@ -58,7 +57,7 @@ class RunLogs:
     def is_here(self, run: Run, job: str) -> bool:
         """Has this machine the output that counts? Raises NotFound."""
         claim = self._attempt(run, self._task(run, job), None)
-        log = _log_of(claim, run.standing(claim.op.task, self.replica.state.authority).done)
+        log = _log_of(claim, self.replica.runs.result(run, claim.op.task))
         return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
 
     def _is_in_file(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
@@ -76,7 +75,7 @@ class RunLogs:
             raise gone.error(f"the log of {task}", log, (worker, *submitter)) from None
 
     def _ran_here(self, run: Run, claim: ClaimRecord) -> bool:
-        return claim.author == self.replica.me and kept_from(run, claim.op.task, self.replica.state) is None
+        return claim.author == self.replica.me and self.replica.runs.reused_from(run, claim.op.task) is None
 
     async def _remote_log(self, holder: PeerId, request: LogRequest) -> AsyncGenerator[bytes]:
         try:
@@ -99,7 +98,7 @@ class RunLogs:
 
     def _attempt(self, run: Run, task: str, attempt: int | None) -> ClaimRecord:
         claims = run.claims(task)
-        standing = run.standing(task, self.replica.state.authority)
+        standing = self.replica.runs.task_state(run, task)
         if attempt is None and standing.claim is not None:
             ran = standing.done is None or standing.done.op.log is not None
             before = standing.claim.op.supersedes  # has the output of a job that was given up instead of tried again

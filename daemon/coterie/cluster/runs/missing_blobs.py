@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from coterie.cluster.view_building import name_of
 from coterie.peer.copies import in_words
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network
@@ -33,7 +32,7 @@ class GoneFiles:
         told = f"no machine in reach has {what}" if removal is None else f"{what} was removed here {in_words(removal)}"
         away = [peer for peer in dict.fromkeys(makers) if peer not in (*self.network.connected(), self.replica.me)]
         if away:
-            names = " and ".join(name_of(self.replica, peer) or peer for peer in away)
+            names = " and ".join(self.replica.members.name_of(peer) or peer for peer in away)
             return TryLater(f"{told}; {names}, away now, may still have it", "see: coterie peer list")
         if removal is None:
             return TryLater(told, "it may have gone by age, or those that have it are busy: try again in a moment")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.submitting import with_facts
 from coterie.cluster.secrets.value_store import KeptValues
-from coterie.cluster.view_building import name_of, spec_of
+from coterie.cluster.view_building import spec_of
 from coterie.peer.copies import Copies
 from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import needs_context
@@ -15,9 +15,8 @@ from coterie_protocols.clock.ops import Rerun, Submit, blobs_of
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.membership.authority import Authority
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.reruns import next_attempt, repeated_tasks, tasks_again
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, submission_to_bytes
@@ -60,14 +59,14 @@ class Repeater:
     async def submission(self, run: Run, request: RerunRequest) -> Submit:
         """The op that asks for an ended run again, with the same plan, source tree and values. Raises UserError."""
         assert run.submission is not None, "only submitted runs are found"
-        if run.status(self.replica.state.authority) in ("queued", "running"):
+        if not self.replica.runs.has_ended(run):
             raise RunNotEnded(
                 f"the run {run.id} is still running",
                 f"wait for its end: coterie workflow watch {run.id}; or end it: coterie workflow cancel {run.id}",
             )
         op, author = run.submission.op, run.submission.header.author
         submission = await self._plan_of(op, author)
-        attempt, job = next_attempt(run, self.replica.state), self._chosen(run, submission, request.job)
+        attempt, job = self.replica.runs.next_attempt(run), self._chosen(run, submission, request.job)
         rerun = Rerun(run.id, attempt, request.failed, job)
         self._check(run, rerun)
         secrets = self._sealed_anew(submission, author, request)
@@ -77,7 +76,7 @@ class Repeater:
         again = replace(
             op,
             plan=plan,
-            tasks=repeated_tasks(op.tasks, run, rerun, self.replica.state.authority),
+            tasks=self.replica.runs.rerun_specs(op.tasks, run, rerun),
             occasion=None,
             rerun=rerun,
         )
@@ -102,8 +101,7 @@ class Repeater:
         if run.submission.op.placement == "run":
             message = "its jobs ran together on one machine (--placement run), and run again only together"
             raise NothingToRepeat(message, f"coterie workflow rerun {run.id}")
-        authority = self.replica.state.authority
-        views = [run.view(task, authority) for task in tasks_again(run, rerun, authority)]
+        views = [self.replica.runs.task(run, task) for task in self.replica.runs.tasks_to_rerun(run, rerun)]
         if not views:
             raise NothingToRepeat(
                 f"nothing of the run {run.id} failed", f"run all of it: coterie workflow rerun {run.id}"
@@ -136,7 +134,7 @@ class Repeater:
             planned: tuple[PlannedJob, ...] = (job,)
             if job.deferred and cells:
                 with suppress(UserError):
-                    needs = run.need_results(cells[0], self.replica.state.authority)
+                    needs = self.replica.runs.need_results(run, cells[0])
                     planned = expand_job(submission, job.job, needs_context(needs))
             yield from ((each.name, each.id) for each in planned if each.id in run.specs)
 
@@ -145,7 +143,7 @@ class Repeater:
     def _sealed_anew(self, submission: Submission, author: PeerId, request: RerunRequest) -> str:
         """The secrets of the run, for the members that may work now, with those that are given over them."""
         used = values_used(submission.files.values())
-        workers = [peer for peer in self.replica.state.members if self.replica.state.authority.may(peer, "work")]
+        workers = self.replica.members.with_role("work")
         if not request.secrets and (not submission.secrets or self._may_stay(submission.secrets, author, workers)):
             return submission.secrets
         earlier = self._secrets_of(submission, author, used, request)
@@ -183,7 +181,7 @@ class Repeater:
 
     def _missing(self, submission: Submission, lacking: set[str]) -> SecretsMissing:
         holders = recipients_untrusted(submission.secrets)
-        names = [name_of(self.replica, peer) or peer for peer in self.replica.state.members if peer in holders]
+        names = [self.replica.members.name_of(peer) or peer for peer in self.replica.members if peer in holders]
         where = f"rerun it on {' or '.join(names[:MEMBERS_NAMED_MAX])}, " if names else ""
         again = " ".join(f"--secret {name}" for name in sorted(lacking)) or "--secret or --secret-file"
         what = f" ({', '.join(sorted(lacking))})" if lacking else ""
@@ -193,7 +191,7 @@ class Repeater:
         )
 
 
-def kept_blobs(run: Run, authority: Authority) -> list[Cid]:
+def kept_blobs(run: Run, runs: RunQueries) -> list[Cid]:
     """The logs and artifacts of the jobs that a rerun keeps."""
-    dones = [done for task in run.specs if (done := run.standing(task, authority).done) is not None]
+    dones = runs.results(run)
     return [blob for done in dones for blob in blobs_of(done.op)]

@@ -11,7 +11,7 @@ from coterie.peer.copies import Copies
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import rfc3339
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.membership.authority import Authority
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.step_records import StepRecord, decode_steps_untrusted
 from coterie_protocols.scheduling.task import DoneRecord
@@ -21,9 +21,9 @@ WAIT_S: Final = 5.0
 """The time for records that another peer has: a run is shown without them rather than late."""
 
 
-async def steps_of_run(run: Run, authority: Authority, blobs: Blobs, copies: Copies) -> tuple[JobStepsView, ...]:
+async def steps_of_run(run: Run, runs: RunQueries, blobs: Blobs, copies: Copies) -> tuple[JobStepsView, ...]:
     """The jobs that have ended and ran steps, in the order of the run. What cannot be had says why in `missing`."""
-    dones = [done for task in run.specs if (done := run.standing(task, authority).done) is not None]
+    dones = runs.results(run)
     records = [done for done in dones if done.op.steps is not None]
     found: dict[str, tuple[JobStepsView, ...]] = {}
     room = trio.CapacityLimiter(AT_ONCE)

@@ -12,7 +12,6 @@ import structlog
 from coterie.cluster.diagnosis.scheduling import limits_in_words
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.value_store import KeptValues
-from coterie.cluster.view_building import name_of
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import called_files
 from coterie.runner.actions.action_sources import ActionSources
@@ -21,9 +20,8 @@ from coterie_protocols.clock.ops import Occasion, Submit, TaskSpec
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.run_numbers import next_number
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task_facts import task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS
@@ -76,7 +74,7 @@ class Submitter:
     async def submission(self, request: SubmitRequest, source: Cid | None, occasion: Occasion | None = None) -> Submit:
         """The op that asks for a run. Raises InvalidWorkflow, UserError."""
         request = await self.complete(with_event_facts(request))
-        return planned(request, source, self._blobs, self.carried(request), self._replica.state, occasion)
+        return planned(request, source, self._blobs, self.carried(request), self._replica.runs, occasion)
 
     async def complete(self, request: SubmitRequest) -> SubmitRequest:
         """The request with all reusable workflows that it calls, also those of other repositories. Raises UserError."""
@@ -93,8 +91,8 @@ class Submitter:
         The secrets are sealed for the members that may work; with `by_others` also for those that may submit it.
         """
         used = values_used((request.text, *request.files.values()))
-        members, authority = self._replica.state.members, self._replica.state.authority
-        readers = [p for p in members if authority.may(p, "work") or (by_others and authority.may(p, "submit"))]
+        members = self._replica.members
+        readers = members.with_role("work", "submit") if by_others else members.with_role("work")
         kept, names = self._values, used.environments
         known = kept.environments.applying(request.repositories)
         rules = {name: known[name] for name in known if name in names or ALL in names}
@@ -120,7 +118,7 @@ def planned(
     source: Cid | None,
     blobs: Blobs,
     carried: SentValues,
-    state: State,
+    runs: RunQueries,
     occasion: Occasion | None = None,
 ) -> Submit:
     """The submission of a run, whose source tree is the blob `source`. Raises InvalidWorkflow, UserError.
@@ -129,7 +127,7 @@ def planned(
     """
     access = access_of(carried.rules, request.event, request.payload, request.git)
     file = repository_told(request.git), request.file
-    number = next_number(*file, state.runs, state.forgotten_runs(*file))
+    number = runs.next_number(*file)
     request = replace(request, git={"run_number": str(number), **request.git})
     with collection_paused():
         submission = access.told_to(_submission(request, carried, always=occasion is not None))
@@ -202,14 +200,14 @@ class LimitReached(TryLater):
 
 def require_takers(op: Submit, replica: Replica) -> None:
     """Raises LimitReached where some task of a run of our own finds machines, and we have reached a limit on each."""
-    reached = {
-        peer: replica.scheduler.claimer.limits_at(peer, replica.me, DISK, QUEUED) for peer in replica.state.members
-    }
+    reached = {peer: replica.capacity.limits_at(peer, replica.me, DISK, QUEUED) for peer in replica.members}
     limits = {peer: each for peer, each in reached.items() if each}
     for spec in op.tasks if limits else ():
-        fitting = [peer for peer in replica.state.members if _fits(peer, op, spec, replica)]
+        fitting = [peer for peer in replica.members if _fits(peer, op, spec, replica)]
         if fitting and limits.keys() >= set(fitting):
-            told = "; ".join(sorted(f"{name_of(replica, peer)}: {limits_in_words(limits[peer])}" for peer in fitting))
+            told = "; ".join(
+                sorted(f"{replica.members.name_of(peer)}: {limits_in_words(limits[peer])}" for peer in fitting)
+            )
             kinds = {each.limit for peer in fitting for each in limits[peer]}
             hint = "; or ".join(hint for limit, hint in LIMIT_HINTS.items() if limit in kinds)
             raise LimitReached(f"no machine takes {spec.id} now: you have reached your limits ({told})", hint)
@@ -217,7 +215,10 @@ def require_takers(op: Submit, replica: Replica) -> None:
 
 def _fits(peer: PeerId, op: Submit, spec: TaskSpec, replica: Replica) -> bool:
     """Would a machine run the task, if it were not for limits?"""
-    candidates = replica.scheduler.candidates
-    offered = candidates.offers(peer, frozenset(label.lower() for label in spec.labels))
-    works = replica.state.authority.may(peer, "work") and candidates.slots_of(peer) > 0
-    return works and offered and not candidates.refusal_by(peer, task_facts(op, (replica.me,), spec))
+    capacity = replica.capacity
+    works = replica.members.may(peer, "work") and capacity.slots_of(peer) > 0
+    return (
+        works
+        and capacity.offers(peer, spec.labels)
+        and not capacity.policy_rejection(peer, task_facts(op, (replica.me,), spec))
+    )

@@ -11,7 +11,6 @@ from pydantic import JsonValue
 
 from coterie.cluster.diagnosis.scheduling import why_queued
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskStatus, TaskView
-from coterie.cluster.view_building import name_of
 from coterie.peer.copies import Copies
 from coterie.peer.peer import Peer
 from coterie.peer.worker_tasks import INPUT, NO_PLAN, TakenTask
@@ -20,7 +19,7 @@ from coterie.sandbox.processes.worker_process import watch
 from coterie.system.wall_clock import rfc3339
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, Occasion, RunId, Submit
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.membership.authority import Authority
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView as Standing
 from coterie_protocols.scheduling.workers import TASK_EVENT, is_task, tags_of, worker_task
@@ -72,7 +71,7 @@ class Tasks:
     async def cancel(self, name: str, reason: str) -> TaskView:
         """Ends a task that has not ended: its worker is told so. Raises UserError."""
         run = self._find(name)
-        if run.status(self.peer.replica.state.authority) in ("queued", "running"):
+        if not self.peer.replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
         return await self._whole(run)
 
@@ -80,7 +79,7 @@ class Tasks:
         """Describes a task, with its input and output; waits up to `wait_s` for its end. Raises NotFound."""
         run = self._find(name)
         with self.peer.changes.watch() as changes, trio.move_on_after(wait_s):
-            while wait_s and run.status(self.peer.replica.state.authority) in ("queued", "running"):
+            while wait_s and not self.peer.replica.runs.has_ended(run):
                 await anext(changes)
         return await self._whole(run)
 
@@ -131,7 +130,7 @@ class Tasks:
         run, task = self._taken(name)
         with self.peer.changes.watch() as changes:
             task.end(result)
-            while task.start.claim in self.peer.replica.scheduler.held:
+            while self.peer.replica.local.holds(task.start.claim):
                 await anext(changes)
         return self._view(run)
 
@@ -154,14 +153,14 @@ class Tasks:
     # -- what is --------------------------------------------------------------------------------------------------
 
     def _runs(self) -> list[Run]:
-        return [run for run in self.peer.replica.state.runs if is_task(run)]
+        return [run for run in self.peer.replica.runs.all if is_task(run)]
 
     def _find(self, name: str) -> Run:
         """The task with that id, key, or only beginning of an id."""
-        exact = self.peer.replica.state.run(RunId(name))
+        exact = self.peer.replica.runs.get(RunId(name))
         if exact is not None and is_task(exact):
             return exact
-        keyed = self.peer.replica.state.run_for(Occasion(KEYS, name))
+        keyed = self.peer.replica.runs.for_trigger(Occasion(KEYS, name))
         if keyed is not None:
             return keyed
         found = [run for run in self._runs() if run.id.startswith(name)] if name else []
@@ -185,13 +184,13 @@ class Tasks:
         return replace(view, input=json.loads(given), output=json.loads(made))
 
     def _standing(self, run: Run) -> Standing:
-        return run.view(next(iter(run.specs)), self.peer.replica.state.authority)
+        return self.peer.replica.runs.task(run, next(iter(run.specs)))
 
     def _setback(self, run: Run) -> str:
-        last = run.setback(next(iter(run.specs)), self.peer.replica.state.authority)
+        last = self.peer.replica.runs.last_setback(run, next(iter(run.specs)))
         if last is None or self._standing(run).status is not None:
             return ""
-        return f"{last[1]}, on {name_of(self.peer.replica, last[0].author)}"
+        return f"{last[1]}, on {self.peer.replica.members.name_of(last[0].author)}"
 
     def _view(self, run: Run) -> TaskView:
         submission, replica = run.submission, self.peer.replica
@@ -199,33 +198,33 @@ class Tasks:
         view = self._standing(run)
         claim, claimed = view.standing.claim, view.standing.phase != "open"
         worker = claim.author if claim is not None and claimed else None
-        ended_ms = run.ended_ms(replica.state.authority)
-        cancel = run.cancelled(replica.state.authority) if view.status == "cancelled" else None
+        ended_ms = replica.runs.ended_ms(run)
+        cancel = replica.runs.cancellation(run) if view.status == "cancelled" else None
         return TaskView(
             task=run.id,
             name=submission.op.workflow,
-            status=task_status(run, replica.state.authority),
+            status=task_status(run, replica.runs),
             tags=tuple(sorted(tags_of(submission.op) or ())),
             priority=submission.op.priority,
             submitter=submission.header.author,
             submitted_at=rfc3339(submission.header.time_ms),
             ended_at=None if ended_ms is None else rfc3339(ended_ms),
             worker=worker,
-            worker_name=None if worker is None else name_of(replica, worker),
+            worker_name=None if worker is None else replica.members.name_of(worker),
             attempt=view.standing.attempt,
-            reason=view.reason or (cancel.reason if cancel is not None else why_queued(view, replica, run)),
+            reason=view.reason or (cancel[1].reason if cancel is not None else why_queued(view, replica, run)),
             key=submission.op.occasion.key if submission.op.occasion is not None else "",
             setback=self._setback(run),
-            priority_now=replica.scheduler.claimer.priority_now((run.id, view.spec.id), trio.current_time()),
+            priority_now=replica.capacity.priority_now((run.id, view.spec.id), trio.current_time()),
         )
 
 
-def task_status(run: Run, authority: Authority) -> TaskStatus:
+def task_status(run: Run, runs: RunQueries) -> TaskStatus:
     """The status of a task. Unlike a run, it is queued again while no worker has it."""
-    ended = run.status(authority)
+    ended = runs.status(run)
     if ended not in ("queued", "running"):
         return ended
-    view = run.view(next(iter(run.specs)), authority)
+    view = runs.task(run, next(iter(run.specs)))
     return "running" if view.standing.phase == "claimed" else "queued"
 
 

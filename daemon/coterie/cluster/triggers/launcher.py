@@ -16,8 +16,9 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.reruns import attempt_of
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import access_of
 from coterie_protocols.workflow.model import Json
@@ -41,24 +42,24 @@ class WorkflowLauncher:
         self._cause: tuple[Cid, Mapping[str, str]] | None = None
         """The plan that was read last, and its facts: all that listen for a run ask for the same one."""
 
-    def prepare(self, start: StartWorkflow, state: State) -> Submit | None:
+    def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
         """The run to submit; None where the filters of the workflow want none. Raises UserError, BadMessage."""
-        payload = self._payload(start, state)
+        payload = self._payload(start, replica)
         decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)
         if not decision.starts:
             log.info("registered workflow not started", workflow=start.occasion.workflow, reason=decision.reason)
             return None
         workflow = read_registration(self._blobs, start.register.workflow)
         request = request_for(workflow, start.event, payload, workflow.inputs)
-        carried = sealed_anew(workflow, request, start.author, self._key, state)
-        return planned(request, start.register.source, self._blobs, carried, state, start.occasion)
+        carried = sealed_anew(workflow, request, start.author, self._key, replica)
+        return planned(request, start.register.source, self._blobs, carried, replica.runs, start.occasion)
 
-    def _payload(self, start: StartWorkflow, state: State) -> Mapping[str, Json]:
+    def _payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
         if start.event == SCHEDULE or start.plan is None:
             return {"schedule": start.subject}
         if self._cause is None or self._cause[0] != start.plan:
             self._cause = start.plan, decode_submission_untrusted(self._blobs.content(start.plan)).git
-        return run_event(start, state, self._cause[1])
+        return run_event(start, replica.runs, self._cause[1])
 
 
 def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
@@ -67,7 +68,7 @@ def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
 
 
 def sealed_anew(
-    workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, state: State
+    workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: Replica
 ) -> SentValues:
     """The values with which `author` registered the workflow, for a run that the holder of `key` submits now.
 
@@ -80,7 +81,7 @@ def sealed_anew(
     values = access.secrets(open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {})
     if not values:
         return SentValues(variables, rules=workflow.environments)
-    workers = [peer for peer in state.members if state.authority.may(peer, "work")]
+    workers = replica.members.with_role("work")
     sealed = seal(values, key.peer_id, workers, secrets.token_bytes(RANDOM_BYTES))
     return SentValues(variables, sealed, workflow.environments)
 
@@ -105,12 +106,12 @@ def request_for(
     return with_event_facts(request)
 
 
-def run_event(start: StartWorkflow, state: State, git: Mapping[str, str]) -> dict[str, Json]:
+def run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) -> dict[str, Json]:
     """`github.event` of `workflow_run`, for the run that `start` speaks of; its submission has the facts `git`.
 
     Raises NotFound where its submitter turned out to be nobody. Source: docs.github.com, "Webhook events and payloads".
     """
-    run = state.run(RunId(start.subject))
+    run = runs.get(RunId(start.subject))
     if run is None or run.submission is None:
         raise NotFound(f"no run {start.subject}")
     op, header = run.submission.op, run.submission.header
@@ -120,7 +121,7 @@ def run_event(start: StartWorkflow, state: State, git: Mapping[str, str]) -> dic
         "name": op.workflow,
         "event": op.event,
         "status": RUN_STATUSES[start.action],
-        "conclusion": run.status(state.authority) if completed else None,
+        "conclusion": runs.status(run) if completed else None,
         "head_branch": git.get("ref_name", ""),
         "head_sha": git.get("sha", ""),
         "run_attempt": attempt_of(run),

@@ -12,7 +12,6 @@ from coterie.cluster.runs.submitting import SentValues, Submitter, planned
 from coterie.cluster.triggers.launcher import read_registration, request_for, sealed_anew
 from coterie.cluster.triggers.listeners import Listener, Listeners
 from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
-from coterie.cluster.view_building import name_of
 from coterie.peer.copies import Copies
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
@@ -23,7 +22,6 @@ from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.cron import next_time
 from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.rights import may_change
 from coterie_protocols.workflow.calls import CALL
 from coterie_protocols.workflow.inputs import typed_inputs
 from coterie_protocols.workflow.model import InputSpec, Plan
@@ -49,11 +47,11 @@ class RegisteredWorkflows:
 
     def registered(self) -> tuple[RegistrationView, ...]:
         """All registered workflows by name."""
-        return tuple(self._view(each) for each in self._peer.replica.state.registrations.values())
+        return tuple(self._view(each) for each in self._peer.replica.coterie.registrations.values())
 
     def _view(self, registration: Registration) -> RegistrationView:
-        op, header, state = registration.op, registration.header, self._peer.replica.state
-        runs = state.runs_for(op.name)
+        op, header = registration.op, registration.header
+        runs = self._peer.replica.runs.for_workflow(op.name)
         last = runs[-1] if runs else None
         begun = last.origin.submitted_ms if last is not None and last.origin is not None else None
         return RegistrationView(
@@ -65,7 +63,7 @@ class RegisteredWorkflows:
             registered_by=header.author,
             registered_at=rfc3339(header.time_ms),
             last_run=last.id if last is not None else None,
-            last_status=last.status(state.authority) if last is not None else None,
+            last_status=self._peer.replica.runs.status(last) if last is not None else None,
             last_at=None if begun is None else rfc3339(begun),
         )
 
@@ -73,7 +71,7 @@ class RegisteredWorkflows:
         """Registers a workflow, in the place of an earlier one of that name. Raises UserError."""
         tree = None if source is None else await trio.to_thread.run_sync(self._blobs.put_file, source)
         name = await self.enrol(request.name, request.submit, tree, request.missed, request.overlap)
-        return self._view(self._peer.replica.state.registrations[name])
+        return self._view(self._peer.replica.coterie.registrations[name])
 
     async def enrol(
         self,
@@ -99,28 +97,28 @@ class RegisteredWorkflows:
             )
         blob = self._blobs.put(registration_to_bytes(_kept(submit, self._submitter.carried(submit, by_others=True))))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
-        known = self._peer.replica.state.registrations.get(name)
+        known = self._peer.replica.coterie.registrations.get(name)
         if known is None or known.op != op or (shared and known.header.author != self._peer.replica.me):
             await self._peer.register(op)
         return name
 
     async def unregister(self, name: str) -> None:
         """Takes a registered workflow off. Raises NotFound."""
-        known = self._peer.replica.state.registrations.get(name)
+        known = self._peer.replica.coterie.registrations.get(name)
         await self._peer.register(Unregister(name, shared=known is not None and known.op.shared))
 
     async def keep(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
         """Takes off whose name begins with `prefix` and is not among `names`; what another member registered stays,
         unless it is `shared`."""
         replica = self._peer.replica
-        for name, known in tuple(replica.state.registrations.items()):
-            mine = shared or may_change(replica.me, (known.header.author,), replica.state.authority)
+        for name, known in tuple(replica.coterie.registrations.items()):
+            mine = shared or replica.local.may_change((known.header.author,))
             if name.startswith(prefix) and name not in names and mine and known.op.shared == shared:
                 await self._peer.register(Unregister(name, shared))
 
     async def submit(self, request: SubmitRequest, source: Cid, occasion: Occasion) -> RunId:
         """Submits a run for an occasion, unless there is one. Raises UserError."""
-        known = self._peer.replica.state.run_for(occasion)
+        known = self._peer.replica.runs.for_trigger(occasion)
         if known is not None:
             return known.id
         return await self._peer.submit(await self._submitter.submission(request, source, occasion))
@@ -128,8 +126,11 @@ class RegisteredWorkflows:
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Starts every registered workflow that listens to an event and lets it through."""
         chance = secrets.token_hex(8)
-        state = self._peer.replica.state
-        wanted = (self._named(request.workflow),) if request.workflow else tuple(state.registrations.values())
+        wanted = (
+            (self._named(request.workflow),)
+            if request.workflow
+            else tuple(self._peer.replica.coterie.registrations.values())
+        )
         return tuple([await self._outcome(each, request, f"{request.event}/{chance}") for each in wanted])
 
     async def inputs(self, name: str) -> InputsView:
@@ -139,7 +140,7 @@ class RegisteredWorkflows:
         return InputsView(name, tuple(_input(each, spec, workflow.inputs) for each, spec in file.inputs.items()))
 
     def _named(self, name: str) -> Registration:
-        registration = self._peer.replica.state.registrations.get(name)
+        registration = self._peer.replica.coterie.registrations.get(name)
         if registration is None:
             raise NotFound(f"no workflow {name!r} is registered", "see: coterie workflow registered")
         return registration
@@ -160,7 +161,9 @@ class RegisteredWorkflows:
     async def _outcome(self, registration: Registration, request: TriggerRequest, key: str) -> OutcomeView:
         op, author = registration.op, registration.header.author
         if op.shared and author != self._peer.replica.me:
-            return OutcomeView(op.name, None, f"{name_of(self._peer.replica, author)} looks after it: trigger it there")
+            return OutcomeView(
+                op.name, None, f"{self._peer.replica.members.name_of(author)} looks after it: trigger it there"
+            )
         if request.event not in op.events:
             return OutcomeView(op.name, None, deafness(op.events, request.event))
         try:
@@ -169,10 +172,10 @@ class RegisteredWorkflows:
                 return OutcomeView(op.name, None, decision.reason)
             workflow = await self._read(registration)
             wanted = request_for(workflow, request.event, request.payload, {**workflow.inputs, **request.inputs})
-            carried = sealed_anew(workflow, wanted, registration.header.author, self._key, self._peer.replica.state)
+            carried = sealed_anew(workflow, wanted, registration.header.author, self._key, self._peer.replica)
             occasion = Occasion(op.name, key)
             run = await self._peer.submit(
-                planned(wanted, op.source, self._blobs, carried, self._peer.replica.state, occasion)
+                planned(wanted, op.source, self._blobs, carried, self._peer.replica.runs, occasion)
             )
         except (UserError, BadMessage) as error:
             return OutcomeView(op.name, None, f"it cannot be started: {error}")

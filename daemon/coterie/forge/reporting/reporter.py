@@ -13,7 +13,6 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import GIVE_WAY_S, REFUSALS_MAX, Duties
-from coterie.cluster.view_building import name_of
 from coterie.cluster.views import JobStepsView, RunView
 from coterie.forge.answers import Limited, is_for_others
 from coterie.forge.api import http_client
@@ -28,7 +27,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.queries.runs import RunQueries
 
 PAUSE_S: Final = 2.0
 """Between two reports on a run, so that a burst of changes is one."""
@@ -68,7 +67,7 @@ class Reporter:
     `duty` is the name of the duty to do so.
     """
 
-    state: State
+    queries: RunQueries
     runs: ShownRuns
     watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
     duties: Duties
@@ -88,7 +87,7 @@ class Reporter:
         while True:
             async with self.duties.hold(self.duty):
                 with self.watch() as changes:
-                    self._due = {run.id: Due(-inf) for run in self.state.runs}
+                    self._due = {run.id: Due(-inf) for run in self.queries.all}
                     for run in self._due:
                         self._note_repeated(run)
                     await self._report_until_refused(changes)
@@ -111,11 +110,11 @@ class Reporter:
 
     async def _report(self, id_: RunId) -> None:
         due = self._due.pop(id_)
-        run = self.state.run(id_)
+        run = self.queries.get(id_)
         self.problems.pop(id_, None)
         if run is None or run.origin is None or self.wall_ms() - run.origin.submitted_ms > RECENT_MS:
             return
-        commit = None if run.void or id_ in self._repeated else commit_of(run, self.state)
+        commit = None if run.void or id_ in self._repeated else commit_of(run, self.queries)
         if commit is None:
             return
         try:
@@ -132,7 +131,7 @@ class Reporter:
             log.warning("a run could not be reported", run=id_, reason=error.message, retry_s=round(wait))
 
     def _note_repeated(self, id_: RunId) -> None:
-        run = self.state.run(id_)
+        run = self.queries.get(id_)
         if run is not None and run.origin is not None and run.origin.rerun is not None:
             self._repeated.add(run.origin.rerun.run)
 
@@ -173,13 +172,13 @@ class CommitReporting:
     def _reporter(self, owner: Owner, accounts: Accounts) -> Reporter:
         replica = self._peer.replica
         return Reporter(
-            replica.state,
+            replica.runs,
             self._runs,
             self._peer.changes.watch,
             self._duties,
             f"reports to {owner}".lower(),
             partial(accounts.sender_for, owner),
-            lambda: {peer: name_of(replica, peer) for peer in replica.state.members},
+            replica.members.names,
         )
 
     def problems(self) -> Mapping[str, str]:

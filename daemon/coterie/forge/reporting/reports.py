@@ -11,9 +11,8 @@ from coterie.cluster.view_building import RUN_CHARS_SHOWN
 from coterie.cluster.views import JobStepsView, JobView, RunView
 from coterie.forge.hosts import Host
 from coterie.formats.humanize import one_line
-from coterie_protocols.scheduling.reruns import first_try
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.step_records import Annotation
 
 JOBS_MAX: Final = 20
@@ -59,9 +58,9 @@ class JobState:
     job: JobView | None = None
 
 
-def commit_of(run: Run, state: State) -> Commit | None:
+def commit_of(run: Run, runs: RunQueries) -> Commit | None:
     """The commit whose push started a run, or the run that it repeats; None for all others."""
-    first = first_try(run, state)
+    first = runs.original(run)
     if first.submission is None or (occasion := first.submission.op.occasion) is None:
         return None
     facts, pushed = first.submission.op.facts, _PUSH.fullmatch(occasion.key)

@@ -56,34 +56,24 @@ class ClockMachines:
     def room(self) -> Room:
         """The slots of the members that are here and have the program, and the other jobs that want them."""
         replica = self._peer.replica
-        candidates = replica.scheduler.candidates
-        lenders = [peer for peer in replica.state.members if self._lends(peer)]
-        return Room(sum(map(candidates.slots_of, lenders)), self._others(lenders))
+        lenders = [peer for peer in replica.members if self._lends(peer)]
+        return Room(sum(map(replica.capacity.slots_of, lenders)), self._others(lenders))
 
     def _lends(self, peer: PeerId) -> bool:
         """Is it here, with the program, and would its policy let it run one?"""
         replica = self._peer.replica
-        candidates = replica.scheduler.candidates
-        if not self._is_here(peer) or not replica.state.authority.may(peer, "work"):
+        if not replica.members.is_online(peer) or not replica.members.may(peer, "work"):
             return False
         facts = TaskFacts((replica.me,), DISPATCH, frozenset({self._label}), actions=(ACTION,))
-        return self._label in candidates.labels_of(peer) and not candidates.refusal_by(peer, facts)
-
-    def _is_here(self, peer: PeerId) -> bool:
-        return peer == self._peer.replica.me or self._peer.replica.presence.alive(peer)
+        return self._label in replica.capacity.labels_of(peer) and not replica.capacity.policy_rejection(peer, facts)
 
     def _others(self, lenders: list[PeerId]) -> int:
         """The jobs, but for runners, that wait for one of these members or run there."""
-        scheduler = self._peer.replica.scheduler
-        offered = [scheduler.candidates.labels_of(peer) for peer in lenders]
-        waiting = [each.key for each in scheduler.open_tasks if any(each.labels <= labels for labels in offered)]
-        theirs = [key for key, lease in scheduler.leases.items() if lease.claim.author in lenders and not lease.expired]
-        ours = [held.key for held in scheduler.held.values()] if scheduler.me in lenders else []
-        return sum(self._is_other(run) for run, _ in (*waiting, *theirs, *ours))
+        return sum(self._is_other(run) for run, _ in self._peer.replica.capacity.demand_on(lenders))
 
     def _is_other(self, id_: RunId) -> bool:
         """Is it a run of workflows that takes a slot, and no runner of this queue?"""
-        run = self._peer.replica.state.run(id_)
+        run = self._peer.replica.runs.get(id_)
         return run is not None and not is_for_workers(run) and not self._is_ours(run)
 
     def _is_ours(self, run: Run) -> bool:
@@ -94,7 +84,7 @@ class ClockMachines:
         """The runs of runners that may still go on."""
         week = self._week()
         for each in (week - 1, week):
-            yield from self._peer.replica.state.runs_for(f"{self._mark}{each}")
+            yield from self._peer.replica.runs.for_workflow(f"{self._mark}{each}")
 
     def _week(self) -> int:
         return self._wall_ms() // WEEK_MS
@@ -108,7 +98,7 @@ class ClockMachines:
     def _look_at(self, run: Run) -> tuple[str, Phase]:
         occasion = _occasion(run)
         assert occasion is not None, "the run was found by it"
-        found = occasion.key, PHASES[run.status(self._peer.replica.state.authority)]
+        found = occasion.key, PHASES[self._peer.replica.runs.status(run)]
         if found[1] not in LIVE:
             self._over[run.id] = found
         return found
@@ -116,7 +106,7 @@ class ClockMachines:
     def stranded(self) -> Sequence[str]:
         """The runners of members that are gone: their plans may be nowhere else."""
         live = [run for run in self._runs() if run.id not in self._over]
-        gone = [run for run in live if run.origin and not self._is_here(run.origin.submitter)]
+        gone = [run for run in live if run.origin and not self._peer.replica.members.is_online(run.origin.submitter)]
         return [name for name, phase in map(self._look_at, gone) if phase in LIVE]
 
     async def start(self, name: str, start: Start) -> None:
@@ -142,7 +132,7 @@ class ClockMachines:
         """Returns when a run of a runner changes."""
         with self._peer.changes.watch() as changes:
             async for run in changes:
-                changed = None if run is None else self._peer.replica.state.run(run)
+                changed = None if run is None else self._peer.replica.runs.get(run)
                 if changed is not None and self._is_ours(changed):
                     return
 

@@ -45,7 +45,7 @@ class RunnerQueues(Collector):
         self._duties = duties
         self._lendings: dict[str, Lending] = {}
         for lent in queues:
-            mark = lent.mark(peer.replica.clock.coterie, environment)
+            mark = lent.mark(peer.replica.coterie.id, environment)
             machines_for = partial(ClockMachines, peer, submitter, mark)
             self._lendings[mark] = Lending(lent, machines_for, mark, name, environment)
 
@@ -72,7 +72,7 @@ class RunnerQueues(Collector):
         """Raises UserError where this machine could not do what the duty asks for: then it is for others."""
         await lending.token(http)
         replica = self._peer.replica
-        if not replica.state.authority.may(replica.me, "submit"):
+        if not replica.local.may("submit"):
             raise NotAllowed("this peer may not submit runners", "ask an admin for an invitation with the role submit")
 
     def views(self) -> tuple[RunnerQueueView, ...]:
@@ -81,7 +81,7 @@ class RunnerQueues(Collector):
 
     def _view(self, mark: str, lending: Lending) -> RunnerQueueView:
         report = lending.report()
-        listener = holder_of(DUTY + mark, self._peer.replica.state) or ""
+        listener = holder_of(DUTY + mark, self._peer.replica.runs) or ""
         place, label = str(lending.place), lending.lent.label
         if report is None:
             return RunnerQueueView(place, label, listener, problem=lending.problem)

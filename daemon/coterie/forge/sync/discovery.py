@@ -145,7 +145,7 @@ class Discovery:
         buckets = polling.api.limits.buckets if polling.api else {}
         return OwnerView(
             owner=str(polling.owner),
-            member=holder_of(polling.duty, self._peer.replica.state) or "",
+            member=holder_of(polling.duty, self._peer.replica.runs) or "",
             is_here=polling.holds,
             repositories=polling.repositories,
             looked_at=_time(polling.looked_at_ms),
@@ -159,7 +159,7 @@ class Discovery:
 
     def _repository(self, visit: Visit) -> LookedAfterView:
         begins, now = beginning(visit.place.known_as), unix_ms()
-        known = self._peer.replica.state.registrations.items()
+        known = self._peer.replica.coterie.registrations.items()
         ops = [each.op for name, each in known if each.op.shared and name.startswith(begins)]
         return LookedAfterView(
             repository=visit.place.hosted_name,

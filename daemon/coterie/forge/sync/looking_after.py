@@ -43,8 +43,7 @@ class LookingAfter:
 
     def wants(self, owner: Owner) -> bool:
         """May this machine start runs, and may some of the owner's repositories bring them?"""
-        state = self.peer.replica.state
-        if not state.authority.may(self.peer.replica.me, "submit"):
+        if not self.peer.replica.local.may("submit"):
             return False
         names = (each.partition("@")[0].rpartition("/")[0] for each in self.allow)
         return any(fits(name, str(owner).lower()) for name in names)
@@ -59,14 +58,14 @@ class LookingAfter:
 
     async def unregister(self, is_gone: Callable[[Registration], bool]) -> None:
         """Takes off workflows that members look after in turn."""
-        for name, known in tuple(self.peer.replica.state.registrations.items()):
+        for name, known in tuple(self.peer.replica.coterie.registrations.items()):
             if known.op.shared and is_gone(known):
                 await self.registered.unregister(name)
 
     async def pass_by(self, place: RepositoryPlace, commit: str) -> None:
         """Notes the newest commit of a repository without tagged workflows: the push that brings one has its run."""
         topic, ref = topic_of(place.hosted_name), BRANCH + place.default_branch
-        noted = self.peer.replica.state.notes(topic).get(ref)
+        noted = self.peer.replica.coterie.notes(topic).get(ref)
         if commit and (noted is None or noted.text != commit):
             await self.peer.note(topic, {ref: commit})
 
@@ -75,7 +74,7 @@ class LookingAfter:
 
         Raises UserError; what failed is taken up at the next look.
         """
-        noted = self.peer.replica.state.notes(topic_of(place.hosted_name))
+        noted = self.peer.replica.coterie.notes(topic_of(place.hosted_name))
         found = news(noted, await read_refs(copy), self.allowed(place), place.hosted_name, place.default_branch)
         workflows = CommitWorkflows(
             repository=copy,

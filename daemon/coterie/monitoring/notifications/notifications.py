@@ -8,7 +8,6 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import Duties, holder_of
-from coterie.cluster.view_building import name_of
 from coterie.monitoring.notifications.explaining import Explainer
 from coterie.monitoring.notifications.notification import trial
 from coterie.monitoring.notifications.notifier import SINCE, Notifier
@@ -46,7 +45,7 @@ class Notifications:
         self._notifiers = {topic: self._notifier(topic, target) for topic, target in usable.items()}
 
     def _topic(self, target: Target) -> str:
-        return f"notify {target.mark(self._peer.replica.clock.coterie)}"
+        return f"notify {target.mark(self._peer.replica.coterie.id)}"
 
     def _notifier(self, topic: str, target: Target) -> Notifier:
         replica = self._peer.replica
@@ -54,7 +53,7 @@ class Notifications:
             topic=topic,
             shown=target.shown,
             scope=target.scope,
-            state=replica.state,
+            replica=replica,
             watch=self._peer.changes.watch,
             duties=self._duties,
             explained=self._explainer.explained,
@@ -66,7 +65,7 @@ class Notifications:
 
     def _names(self) -> tuple[str, str]:
         replica = self._peer.replica
-        return replica.state.coterie_name, name_of(replica, replica.me)
+        return replica.coterie.name, replica.members.name_of(replica.me)
 
     async def run(self) -> None:
         """Works until cancelled."""
@@ -86,13 +85,13 @@ class Notifications:
             return TargetView(target.shown, "", False, None, target.problem.message, target.problem.hint)
         replica, topic = self._peer.replica, self._topic(target)
         notifier = self._notifiers[topic]
-        told_ms = max((note.time_ms for key, note in replica.state.notes(topic).items() if key != SINCE), default=0)
+        told_ms = max((note.time_ms for key, note in replica.coterie.notes(topic).items() if key != SINCE), default=0)
         problem = notifier.problem if notifier.problem_ms > told_ms else ""
-        if not all(replica.state.authority.may(replica.me, role) for role in ("submit", "work")):
+        if not all(replica.local.may(role) for role in ("submit", "work")):
             problem = NO_RIGHT
         return TargetView(
             target=target.shown,
-            member=holder_of(topic, replica.state) or "",
+            member=holder_of(topic, replica.runs) or "",
             is_here=notifier.holds,
             told_at=rfc3339(told_ms) if told_ms else None,
             problem=problem,

@@ -23,7 +23,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.replica.replica import Replica
 
 GATHER_S: Final = 5.0
 """After a change: what fails together is told together. Meanwhile notes arrive of members that were cut off."""
@@ -72,7 +72,7 @@ class Notifier:
     topic: str
     shown: str
     scope: Scope
-    state: State
+    replica: Replica
     watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
     duties: Duties
     explained: Callable[[ResultChange], Awaitable[ToldChange]]
@@ -109,12 +109,12 @@ class Notifier:
 
     async def _tell_until_it_fails(self) -> None:
         with self.watch() as news:
-            noted = self.state.notes(self.topic)
+            noted = self.replica.coterie.notes(self.topic)
             since = noted[SINCE].text if SINCE in noted else ""
             if not since.isdecimal():  # any member can write there
                 since = str(self.begun_ms)
                 await self._note({SINCE: since})
-            changes = ResultChanges(self.state, noted, max(int(since), self.wall_ms() - RECENT_MS), self.scope)
+            changes = ResultChanges(self.replica.runs, noted, max(int(since), self.wall_ms() - RECENT_MS), self.scope)
             self._pending = dict.fromkeys(changes.missed(), trio.current_time())
             while True:
                 with trio.move_on_at(self._due_at()):
@@ -130,8 +130,8 @@ class Notifier:
 
     async def _tell(self) -> bool:
         """Sends what nobody has told; returns whether that went well."""
-        noted, first = self.state.notes(self.topic), min(self._pending.values())
-        changes = [change for change in self._pending if not is_told(change, noted, self.state)]
+        noted, first = self.replica.coterie.notes(self.topic), min(self._pending.values())
+        changes = [change for change in self._pending if not is_told(change, noted, self.replica.runs)]
         self._pending.clear()
         if not changes:
             return True

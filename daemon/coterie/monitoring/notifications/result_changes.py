@@ -12,10 +12,10 @@ from typing import Final, Literal, NamedTuple
 
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.policy import fits
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import Noted
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import Origin
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import is_for_workers
 
 DAY_MS: Final = 24 * 3600 * 1000
@@ -86,7 +86,7 @@ class ResultChanges:
     are no news.
     """
 
-    state: State
+    runs: RunQueries
     noted: Mapping[str, Noted]
     since_ms: int
     scope: Scope = EVERYTHING
@@ -95,44 +95,44 @@ class ResultChanges:
     def missed(self) -> list[ResultChange]:
         """The changes that nobody has told of, in the order in which they came about."""
         oldest_ms = self.since_ms - DAY_MS
-        recent = (run for run in self.state.runs if run.origin is not None and run.origin.submitted_ms >= oldest_ms)
-        ended = [(ended_ms, run.id) for run in recent if (ended_ms := run.ended_ms(self.state.authority)) is not None]
+        recent = (run for run in self.runs.all if run.origin is not None and run.origin.submitted_ms >= oldest_ms)
+        ended = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.ended_ms(run)) is not None]
         changes = (self.take(id_) for _, id_ in sorted(ended))
         return [change for change in changes if change is not None]
 
     def take(self, id_: RunId) -> ResultChange | None:
         """Looks at a run of which there are new events; returns the change if it brought one."""
-        run = self.state.run(id_)
+        run = self.runs.get(id_)
         if run is None or run.origin is None or run.void or is_for_workers(run):
             return None
-        result = RESULTS.get(run.status(self.state.authority))
-        if result is None or (run.ended_ms(self.state.authority) or 0) < self.since_ms:
+        result = RESULTS.get(self.runs.status(run))
+        if result is None or (self.runs.ended_ms(run) or 0) < self.since_ms:
             return None
         subject, order = subject_of(run.origin), _order(run)
         if not self.scope.has(subject):
             return None
-        last, before = self._last.get(subject) or noted_result(subject, self.noted, self.state)
+        last, before = self._last.get(subject) or noted_result(subject, self.noted, self.runs)
         if order <= last:
             return None
         self._last[subject] = order, result
         return ResultChange(subject, id_, result) if result != before else None
 
 
-def noted_result(subject: Subject, noted: Mapping[str, Noted], state: State) -> tuple[Order, Result]:
+def noted_result(subject: Subject, noted: Mapping[str, Noted], runs: RunQueries) -> tuple[Order, Result]:
     """The last run of a workflow that was told of, and how it ended."""
     note = noted.get(subject.key)
     if note is None:
         return _BEFORE_ALL, "fixed"
     result, _, id_ = note.text.partition(" ")
-    run = state.run(RunId(id_))
+    run = runs.get(RunId(id_))
     known: Result = "failed" if result == "failed" else "fixed"
     return _BEFORE_ALL if run is None else _order(run), known
 
 
-def is_told(change: ResultChange, noted: Mapping[str, Noted], state: State) -> bool:
+def is_told(change: ResultChange, noted: Mapping[str, Noted], runs: RunQueries) -> bool:
     """Has another member told of this run, or of a newer one, as notes say that came meanwhile?"""
-    run = state.run(change.run)
-    return run is None or _order(run) <= noted_result(change.subject, noted, state)[0]
+    run = runs.get(change.run)
+    return run is None or _order(run) <= noted_result(change.subject, noted, runs)[0]
 
 
 def _order(run: Run) -> Order:

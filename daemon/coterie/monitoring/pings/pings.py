@@ -6,7 +6,6 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.cluster.view_building import name_of
 from coterie.monitoring.notifications.explaining import Explainer
 from coterie.monitoring.notifications.notification import about_changes
 from coterie.monitoring.notifications.result_changes import ResultChange, subject_of
@@ -60,19 +59,19 @@ class Pings:
                 await self._follow_runs(usable, nursery)
 
     def _mark(self, pinger: Pinger) -> str:
-        return pinger.target.mark(self._peer.replica.clock.coterie)
+        return pinger.target.mark(self._peer.replica.coterie.id)
 
     async def _ping_each_minute(self, pinger: Pinger) -> None:
         replica = self._peer.replica
         while True:
             if self._sharing.is_ours(self._mark(pinger)):
-                here = sum(peer == replica.me or replica.presence.alive(peer) for peer in replica.state.members)
-                told = f"{here} of {len(replica.state.members)} machines are here"
-                pinger.ping(Ping("success", replica.state.coterie_name, message=told))
+                here = len(replica.members.online)
+                told = f"{here} of {len(replica.members)} machines are here"
+                pinger.ping(Ping("success", replica.coterie.name, message=told))
             await trio.sleep(MINUTE_S)
 
     async def _follow_runs(self, schedules: Mapping[str, Pinger], nursery: trio.Nursery) -> None:
-        runs = ScheduledRuns(self._peer.replica.state)
+        runs = ScheduledRuns(self._peer.replica.runs)
         with self._peer.changes.watch() as news:
             async for id_ in news:
                 sign = None if id_ is None else runs.sign(id_, unix_ms())
@@ -87,11 +86,11 @@ class Pings:
     async def _ping_failure(self, pinger: Pinger, sign: RunSign) -> None:
         """Says why the run failed, as notifications do."""
         replica = self._peer.replica
-        run, told = replica.state.run(sign.run), ""
+        run, told = replica.runs.get(sign.run), ""
         try:
             if run is not None and run.origin is not None:
                 change = await self._explainer.explained(ResultChange(subject_of(run.origin), sign.run, "failed"))
-                names = replica.state.coterie_name, name_of(replica, replica.me)
+                names = replica.coterie.name, replica.members.name_of(replica.me)
                 message = about_changes(sign.id, *names, [change], 0, 0)
                 told = f"{message.title}\n{message.message}"
         except UserError as error:

@@ -10,9 +10,8 @@ from coterie.monitoring.pings.requests import Event
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.reruns import first_try
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
 NEWS_MS_MAX: Final = 15 * 60 * 1000
@@ -41,29 +40,29 @@ class RunSign:
 class ScheduledRuns:
     """Tells each sign once."""
 
-    state: State
+    runs: RunQueries
     _seen: BoundedCache[tuple[RunId, Event], None] = field(default_factory=lambda: BoundedCache(REMEMBERED_MAX))
 
     def sign(self, id_: RunId, now_ms: int) -> RunSign | None:
         """Looks at a run of which there are new events. Those that were cancelled say nothing: the service waits."""
-        run = self.state.run(id_)
+        run = self.runs.get(id_)
         if run is None or run.origin is None or run.void or run.origin.event != SCHEDULE:
             return None
-        event = EVENTS.get(run.status(self.state.authority))
-        occasion = (first_try(run, self.state).origin or run.origin).occasion
+        event = EVENTS.get(self.runs.status(run))
+        occasion = (self.runs.original(run).origin or run.origin).occasion
         if event is None or occasion is None or (id_, event) in self._seen:
             return None
         self._seen.put((id_, event), None)
         claimed_ms = (claim.header.time_ms for task in run.specs for claim in run.claims(task))
         begun_ms = min(claimed_ms, default=run.origin.submitted_ms)  # it may have waited long for a machine
-        happened_ms = run.ended_ms(self.state.authority) or begun_ms
+        happened_ms = self.runs.ended_ms(run) or begun_ms
         if now_ms - happened_ms > NEWS_MS_MAX:
             return None
         return RunSign(event, occasion.workflow, id_, self._worker(run), max(0, happened_ms - begun_ms))
 
     def _worker(self, run: Run) -> PeerId | None:
         """The member that ended the run's last job, or while none has ended began the first."""
-        standings = [run.standing(task, self.state.authority) for task in run.specs]
+        standings = [self.runs.task_state(run, task) for task in run.specs]
         dones = [(each.done.header.lamport, each.done.header.author) for each in standings if each.done is not None]
         if dones:
             return max(dones)[1]

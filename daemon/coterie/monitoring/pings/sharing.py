@@ -25,10 +25,10 @@ class Sharing:
 
     async def tell(self, marks: Collection[str]) -> None:
         """Notes which addresses this member has, if that has changed."""
-        me, state = self.peer.replica.me, self.peer.replica.state
+        me = self.peer.replica.me
         wanted = {f"{mark}/{me}" for mark in marks}
         while True:
-            noted = {key for key in state.notes(TOPIC) if key.endswith(f"/{me}")}
+            noted = {key for key in self.peer.replica.coterie.notes(TOPIC) if key.endswith(f"/{me}")}
             news = dict.fromkeys(noted - wanted, "") | dict.fromkeys(wanted - noted, "1")
             if not news:
                 return
@@ -44,7 +44,7 @@ class Sharing:
     def is_ours(self, mark: str, ran_by: PeerId | None = None) -> bool:
         """Is it this member's turn: as the one that ran what the ping is about, or as the first that is here?"""
         replica = self.peer.replica
-        keys = (key.partition("/") for key in replica.state.notes(TOPIC))
+        keys = (key.partition("/") for key in replica.coterie.notes(TOPIC))
         sharers = [PeerId(peer) for found, _, peer in keys if found == mark]
-        here = [peer for peer in sharers if peer == replica.me or replica.presence.alive(peer)]
+        here = [peer for peer in sharers if replica.members.is_online(peer)]
         return (ran_by if ran_by in here else min(here, default=replica.me)) == replica.me

@@ -1,0 +1,90 @@
+"""Queries about the coterie as a whole: its identity, keys and replicated records."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.ops import Cache
+from coterie_protocols.effects import Aliases
+from coterie_protocols.encoding import Cid
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.membership.entries import Member
+from coterie_protocols.replica.group_keys import GroupKeys
+from coterie_protocols.replica.inviting_key import InvitingKey
+from coterie_protocols.scheduling.notes import Noted
+from coterie_protocols.scheduling.registrations import Registration
+from coterie_protocols.scheduling.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class CoterieQueries:
+    """Everything that the members share, other than runs and the member list."""
+
+    _clock: Clock
+    _state: State
+    _group_keys: GroupKeys
+    _inviting: InvitingKey
+
+    @property
+    def id(self) -> Cid:
+        """The CID of the genesis event."""
+        return self._clock.coterie
+
+    @property
+    def name(self) -> str:
+        """The name that the founder chose."""
+        return self._state.coterie_name
+
+    @property
+    def registrations(self) -> Mapping[str, Registration]:
+        """The registered workflows by name."""
+        return self._state.registrations
+
+    def notes(self, topic: str) -> Mapping[str, Noted]:
+        """Returns the notes (replicated key-value entries) of a topic by key."""
+        return self._state.notes(topic)
+
+    @property
+    def caches(self) -> tuple[Cache, ...]:
+        """The caches that jobs can restore, newest first."""
+        return self._state.caches
+
+    @property
+    def removable_caches(self) -> tuple[Cache, ...]:
+        """All saved caches whose blobs nothing else references."""
+        return self._state.removable_caches
+
+    def references(self, blob: Cid) -> bool:
+        """Returns whether any event references a blob other than as a cache."""
+        return self._state.names(blob)
+
+    @property
+    def group_secret(self) -> bytes:
+        """The secret of the current group key; empty if there is none."""
+        key = self._group_keys.current
+        return key.secret if key else b""
+
+    def aliases(self) -> Aliases:
+        """Returns the names under which the members currently find each other."""
+        return self._group_keys.aliases()
+
+    def awaited_members(self) -> tuple[PeerId, ...]:
+        """Returns the offline members that may lack the group key and need a private rendezvous."""
+        return self._group_keys.awaited()
+
+    def inviting_key(self) -> SigningKey | None:
+        """Returns the key with which this peer signs invitations, if it has one."""
+        return self._inviting.get()
+
+    def inviting_lineage(self) -> tuple[Event, ...]:
+        """Returns the entries that authorize `inviting_key`, genesis first. The key must exist."""
+        return self._inviting.lineage()
+
+    def accepts_invitations_of(self, peer: PeerId) -> bool:
+        """Returns whether a peer joined as an admin, so that all releases accept its invitations."""
+        return self._clock.invites(peer)
+
+    def overused_invitations(self) -> list[list[Member]]:
+        """Returns the members admitted by each invitation that was used more often than it allows."""
+        return self._state.authority.overused()

@@ -1,0 +1,71 @@
+"""Queries about this peer."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from coterie_protocols.clock.ops import Role
+from coterie_protocols.encoding import Cid
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.twin import Twin
+from coterie_protocols.scheduling.open_tasks import TaskKey
+from coterie_protocols.scheduling.rights import may_change
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.workers import Tags
+
+
+@dataclass(frozen=True, slots=True)
+class LocalQueries:
+    """The permissions, slots and claims of this peer."""
+
+    _me: PeerId
+    _state: State
+    _scheduler: Scheduler
+    _twin: Twin
+
+    def may(self, role: Role) -> bool:
+        """Returns whether this peer may act in a role."""
+        return self._state.authority.may(self._me, role)
+
+    def may_change(self, owners: Collection[PeerId]) -> bool:
+        """Returns whether this peer may cancel or replace something that belongs to `owners`."""
+        return may_change(self._me, owners, self._state.authority)
+
+    @property
+    def slots(self) -> int:
+        """The configured number of slots, even while this peer is draining."""
+        return self._scheduler.settings.slots
+
+    @property
+    def free_slots(self) -> int:
+        """The number of additional jobs that this peer would accept now."""
+        return self._scheduler.claimer.free_here()
+
+    @property
+    def jobs(self) -> list[TaskKey]:
+        """The tasks that occupy a slot. Tasks for workers do not."""
+        return [held.key for held in self._scheduler.held.values() if held.worker is None]
+
+    @property
+    def is_drain_requested(self) -> bool:
+        """Whether the user or an admin has asked this peer to drain."""
+        return self._scheduler.candidates.draining
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether this peer is shutting down and holds no more claims."""
+        return self._scheduler.stopping and not self._scheduler.held
+
+    @property
+    def duplicate_identity(self) -> str:
+        """A description of another machine that runs with this peer's key; empty if there is none."""
+        return self._twin.machine
+
+    def holds(self, claim: Cid) -> bool:
+        """Returns whether this peer still holds a claim."""
+        return claim in self._scheduler.held
+
+    def has_task_for(self, worker: int, tags: Tags) -> bool:
+        """Returns whether a task has been assigned to a worker, or is open for its tags."""
+        workers = self._scheduler.claimer.workers
+        return worker not in workers.here.waiting or bool(workers.fitting([tags]))

@@ -1,0 +1,82 @@
+"""Queries about the event log."""
+
+from dataclasses import dataclass
+
+from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.event import Frontier
+from coterie_protocols.encoding import Cid
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.forgetting import Forgetting, Hindrance
+from coterie_protocols.scheduling.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class LogQueries:
+    """A summary of the Merkle clock and of how far it is pruned."""
+
+    _clock: Clock
+    _state: State
+    _forgetting: Forgetting
+
+    @property
+    def event_count(self) -> int:
+        """The number of accepted events."""
+        return self._clock.count
+
+    @property
+    def pending_count(self) -> int:
+        """The number of events that are waiting for their parents."""
+        return self._clock.pending_count
+
+    @property
+    def heads(self) -> tuple[Cid, ...]:
+        """The events that have no children."""
+        return tuple(head.cid for head in self._clock.heads)
+
+    @property
+    def frontier(self) -> Frontier:
+        """The latest event of each author."""
+        return self._clock.frontier
+
+    @property
+    def fingerprint(self) -> bytes:
+        """The hash by which peers compare their clocks."""
+        return self._clock.fingerprint
+
+    @property
+    def size_bytes(self) -> int:
+        """The total size of all events."""
+        return self._clock.bytes_of.total()
+
+    def bytes_of(self, author: PeerId) -> int:
+        """Returns the total size of one author's events."""
+        return self._clock.bytes_of[author]
+
+    def digest(self) -> str:
+        """Returns a hash of the derived state, which is equal for equal sets of events."""
+        return self._state.digest()
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether this peer started from a partial snapshot and is still receiving older runs."""
+        return self._state.is_excerpt
+
+    @property
+    def is_pruned(self) -> bool:
+        """Whether the log has a pruning horizon."""
+        return bool(self._clock.cut)
+
+    @property
+    def horizon_ms(self) -> int:
+        """The Unix time of the pruning horizon; 0 if there is none."""
+        return self._clock.cut.time_ms
+
+    def pruning_blocker(self) -> Hindrance | None:
+        """Returns what prevents this peer from pruning old runs."""
+        return self._forgetting.held_up_by()
+
+    def invalidated_authors(self) -> list[PeerId]:
+        """Returns the former members that kept writing events after their removal."""
+        authority, frontier = self._state.authority, self.frontier
+        tips = (self._clock.header(frontier[peer].cid) for peer in authority.former if peer in frontier)
+        return [tip.author for tip in tips if tip is not None and authority.voids(tip)]

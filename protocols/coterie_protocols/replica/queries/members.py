@@ -1,0 +1,109 @@
+"""Queries about members: their roles, names and presence."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from coterie_protocols.clock.ops import Join, Role
+from coterie_protocols.identity import PeerId
+from coterie_protocols.membership.authority import FormerMember
+from coterie_protocols.membership.entries import Member
+from coterie_protocols.presence.announcer import Announcer
+from coterie_protocols.presence.presence import Liveness, Presence
+from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class PeerStatus:
+    """What this peer has observed of a peer."""
+
+    liveness: Liveness
+    heard_at: float | None
+    """The monotonic time of its last heartbeat."""
+    ahead_ms: int | None
+    """How far its wall clock is ahead of ours."""
+    addresses: tuple[str, ...]
+    version: int | None
+    """The protocol version of its last announcement; None if there was none."""
+    is_missing: bool
+    """Whether it went offline without announcing a shutdown."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class MemberQueries(Mapping[PeerId, Member]):
+    """The current members by peer ID."""
+
+    _me: PeerId
+    _state: State
+    _presence: Presence
+    _scheduler: Scheduler
+    _announcer: Announcer
+    _credentials: Credentials
+
+    def __getitem__(self, peer: PeerId) -> Member:
+        return self._state.members[peer]
+
+    def __iter__(self) -> Iterator[PeerId]:
+        return iter(self._state.members)
+
+    def __len__(self) -> int:
+        return len(self._state.members)
+
+    @property
+    def former(self) -> Mapping[PeerId, FormerMember]:
+        """The peers that left or were removed."""
+        return self._state.authority.former
+
+    @property
+    def online(self) -> list[PeerId]:
+        """The members that are online, including this peer."""
+        return [peer for peer in self if self.is_online(peer)]
+
+    def may(self, peer: PeerId, role: Role) -> bool:
+        """Returns whether a peer may act in a role."""
+        return self._state.authority.may(peer, role)
+
+    def with_role(self, *roles: Role) -> list[PeerId]:
+        """Returns the members that may act in at least one of the roles."""
+        return [peer for peer in self if any(self.may(peer, role) for role in roles)]
+
+    def name_of(self, peer: PeerId) -> str:
+        """Returns the latest known name of a current or former member."""
+        return self._scheduler.name_of(peer)
+
+    def names(self) -> dict[PeerId, str]:
+        """Returns the names of all members."""
+        return {peer: self.name_of(peer) for peer in self}
+
+    def has_name(self, peer: PeerId) -> bool:
+        """Returns False for a founder that has not published a name yet: its entry names only the coterie."""
+        is_published = self._presence.sighting(peer).announcement or self._state.noted_name(peer)
+        return bool(is_published) or not self._state.is_founder(peer)
+
+    def invited_labels(self, peer: PeerId) -> tuple[str, ...]:
+        """Returns the labels that a member received with its invitation."""
+        entry = self._credentials.entry_of(peer).ops[0]
+        return entry.certificate.labels if isinstance(entry, Join) else ()
+
+    def is_alive(self, peer: PeerId) -> bool:
+        """Returns whether the failure detector considers a remote peer alive, connected or not."""
+        return self._presence.alive(peer)
+
+    def is_online(self, peer: PeerId) -> bool:
+        """Returns whether a peer is this peer or is considered alive."""
+        return peer == self._me or self.is_alive(peer)
+
+    def status(self, peer: PeerId) -> PeerStatus:
+        """Returns what this peer has observed of a peer."""
+        sighting = self._presence.sighting(peer)
+        announcement = sighting.announcement
+        announced = announcement.addresses if announcement else ()
+        return PeerStatus(
+            liveness=self._presence.liveness(peer),
+            heard_at=sighting.heard_at,
+            ahead_ms=sighting.ahead_ms,
+            addresses=self._announcer.addresses if peer == self._me else announced,
+            version=announcement.version if announcement else None,
+            is_missing=sighting.gone and not (announcement and announcement.leaving),
+        )
