@@ -24,7 +24,7 @@ def explained(service: Service, view: RunView) -> ExplainView:
     replica = service.peer.replica
     found = replica.runs.get(RunId(view.run))
     assert found is not None, "it has just been shown"
-    names: dict[str, str] = {peer: replica.members.name_of(peer) for peer in replica.members}
+    names = replica.members.names()
     free = replica.capacity.free_slots()
     jobs: list[JobDocument] = from_json(to_json(view.jobs))
     waiting = (

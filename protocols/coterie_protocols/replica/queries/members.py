@@ -72,8 +72,8 @@ class MemberQueries(Mapping[PeerId, Member]):
         """Returns the latest known name of a current or former member."""
         return self._scheduler.name_of(peer)
 
-    def names(self) -> dict[PeerId, str]:
-        """Returns the names of all members."""
+    def names(self) -> dict[str, str]:
+        """Returns the names of all members by peer ID."""
         return {peer: self.name_of(peer) for peer in self}
 
     def has_name(self, peer: PeerId) -> bool:
