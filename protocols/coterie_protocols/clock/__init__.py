@@ -1,1 +1,1 @@
-"""The signed history: events, their ops, and their causal order. What the ops mean is decided in `scheduling`."""
+"""The signed history: events, their ops, and their causal order. The `scheduling` package interprets the ops."""

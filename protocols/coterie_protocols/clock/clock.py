@@ -1,9 +1,9 @@
-"""The Merkle clock: the known events in causal order.
+"""The Merkle clock: all accepted events in causal order.
 
-Everything that changes the clock lives in this file. An event is inserted when its parents and its author's
-previous event are; until then it is pending. Who may write at all is decided here too, because it
-follows from the event and its ancestors alone: an author's first event is the genesis, or carries a join whose
-certificate was signed by a peer that entered as admin by one of the event's parents.
+All code that modifies the clock is in this module. An event is pending until its parents and its author's previous
+event have been inserted. This module also decides who may write events at all, because that depends only on an event
+and its ancestors: an author's first event (its entry) must be the genesis, or contain a `join` whose certificate was
+signed by a peer that one of the event's parents made an admin.
 """
 
 from collections import Counter
@@ -34,53 +34,55 @@ from coterie_protocols.identity import PeerId, SigningKey
 
 RECENT_MAX: Final = 8192
 LEAP_MAX: Final = 2**20
-"""So much later than all that is known an event may be whose parents others forgot; nobody can use up the numbers."""
+"""The maximum by which an event may exceed the greatest known Lamport time if its parents may have been pruned. This
+prevents a peer from exhausting the range of Lamport times.
+"""
 _FINGERPRINT_MODULUS: Final = 2**256
 
 
 class Headers(Protocol):
-    """Reads events that left the core's own memory."""
+    """Read access to stored events, which the clock does not hold in memory."""
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of a stored event, None if there is none."""
+        """Return the header of a stored event, or None if the event is not stored."""
         ...
 
     def event(self, cid: Cid) -> Event | None:
-        """The whole of it."""
+        """Return a stored event, or None if the event is not stored."""
         ...
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's stored events whose numbers are greater than `after`, up to `until`."""
+        """Return the hashes of an author's stored events with `after < seq <= until`."""
         ...
 
 
 class NoHeaders:
-    """The events of an empty store."""
+    """An `EventReader` for an empty store."""
 
     def header(self, cid: Cid) -> Header | None:
-        """Always None."""
         return None
 
     def event(self, cid: Cid) -> Event | None:
-        """Always None."""
         return None
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """Always none."""
         return ()
 
 
 class Clock:
-    """The causal order of one coterie's events: headers and tips only, so that memory does not grow with history."""
+    """The causal order of a coterie's events.
 
-    def __init__(self, coterie: Cid, stored: Headers, recent_max: int = RECENT_MAX) -> None:
+    Only recent headers and tips are held in memory, so memory use does not grow with the history.
+    """
+
+    def __init__(self, coterie: Cid, store: Headers, recent_max: int = RECENT_MAX) -> None:
         self.coterie = coterie
         self.count = 0
         self.bytes_of: Counter[PeerId] = Counter()
         self.forks: dict[PeerId, int] = {}
-        self.entries: dict[PeerId, dict[Cid, bool]] = {}  # an author's first events -> did one make it an admin?
-        self._branches: dict[Cid, list[Cid]] = {}  # the newer part of a log that has several, from its tip back
-        self._stored = stored
+        self.entries: dict[PeerId, dict[Cid, bool]] = {}  # author -> entry CID -> whether it made an admin
+        self._branches: dict[Cid, list[Cid]] = {}  # tip -> the forked part of its log, newest first
+        self._stored = store
         self._recent: dict[Cid, Header] = {}
         self._recent_max = recent_max
         self._forget_at = recent_max + recent_max // 8 + 1
@@ -89,109 +91,122 @@ class Clock:
         self._pending = Pending()
         self._fingerprint = 0
         self.is_void: Callable[[Header], bool] = lambda _: False
-        """Is it an event that counts for nothing, since its author had been removed?"""
+        """A predicate that is true for events that have no effect because their author had been removed."""
         self.cut = Cut()
         self.others_forgot = 0
-        """The greatest Lamport time below any checkpoint: others may lack what comes before, and leave it out."""
+        """The greatest Lamport time below the horizon of any known checkpoint. Other peers may have pruned events up to
+        this time, and then omit them from their responses.
+        """
         self.excerpt: Excerpt | None = None
-        """Is there only an excerpt yet, and where does it lie? Then what is below it is unknown, and not forgotten."""
+        """The partial snapshot, while this peer has only that. Events below it have not been received yet, as opposed
+        to having been pruned.
+        """
         self.takes_all = False
-        """Does it take in what lies below the cut? Only while a member hands over its whole clock."""
+        """Whether events below the horizon are accepted. True only while a member is transferring its full clock."""
         self.lasting: dict[Cid, Header] = {}
-        """The events that count below the cut too: they tell of members, or of workflows that start by themselves."""
-        self._latest = 0  # the greatest Lamport time
+        """The events that stay effective below the horizon: those that affect membership or registered workflows."""
+        self._latest = 0
         self._absent: set[Cid] = set()
         self.order_changed = False
-        """Did an event turn up that was taken for forgotten? Then others follow from it that did not seem to."""
+        """Whether an event arrived that was assumed to be pruned. If so, the causal order of other events may have
+        changed.
+        """
 
     @property
     def heads(self) -> tuple[Header, ...]:
-        """The events that no known event has as a parent, newest first."""
+        """The events that no known event lists as a parent, newest first."""
         return tuple(sorted(self._heads.values(), key=_newest_first))
 
     @property
     def sound_heads(self) -> tuple[Header, ...]:
-        """Those on which new events are written: not what former members wrote, unless there is nothing else."""
+        """The heads to use as parents of new events. Events that an author wrote after its removal are excluded, unless
+        there are no other heads.
+        """
         heads = self.heads
         return tuple(head for head in heads if not self.is_void(head)) or heads
 
     @property
     def frontier(self) -> Frontier:
-        """Per author, the last event held; of a fork's branches the longest, then the least CID."""
+        """The last event of each author. For a forked log, the longest branch wins, then the least CID."""
         return self._tips
 
     @property
     def fingerprint(self) -> bytes:
-        """32 bytes that tell the set of known events: the sum of their hashes modulo 2^256."""
+        """The 32-byte fingerprint of the set of known events: the sum of their hashes modulo 2^256."""
         return self._fingerprint.to_bytes(32, "big")
 
     @property
     def pending_count(self) -> int:
-        """The number of events that wait for others."""
+        """The number of events that are waiting for a predecessor."""
         return len(self._pending)
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of an inserted event."""
+        """Return the header of an inserted event, or None if the event is unknown."""
         return self._recent.get(cid) or self._stored.header(cid)
 
     def stored(self, cid: Cid) -> Event | None:
-        """An event that was saved; None if it was not, or not yet."""
+        """Return an event from the store, or None if it is not stored (yet)."""
         return self._stored.event(cid)
 
     def derived(self) -> dict[str, Any]:
-        """All that follows from the events so far: the attributes but for what others gave it to ask."""
-        given = (self._stored, self.is_void)
-        return {name: value for name, value in vars(self).items() if not any(value is each for each in given)}
+        """Return the attributes that are derived from events: all except the injected store and predicate."""
+        injected = (self._stored, self.is_void)
+        return {
+            name: value for name, value in vars(self).items() if not any(value is dependency for dependency in injected)
+        }
 
     def knows(self, cid: Cid) -> bool:
-        """Is the event inserted?"""
+        """Return whether the event has been inserted."""
         return self.header(cid) is not None
 
     def _has(self, header: Header) -> bool:
-        """The same, without a look into the store for what lies beyond all that is known of its author."""
+        """Like `has_event`, but skip the store lookup if the event is beyond its author's tip."""
         tip = self._tips.get(header.author)
         return tip is not None and header.seq <= tip.seq and self.knows(header.cid)
 
     def recalls(self, cid: Cid) -> bool:
-        """Is the event among the newest that were inserted, or pending? Looks at memory alone."""
+        """Return whether the event was inserted recently or is pending. This does not read the store."""
         return cid in self._recent or cid in self._pending
 
     def invites(self, peer: PeerId) -> bool:
-        """Do others accept those whom the peer invites? It entered as an admin then."""
+        """Return whether an entry made the peer an admin, which is required for others to accept its invitations."""
         return any(self.entries.get(peer, {}).values())
 
     def missing(self) -> tuple[Cid, ...]:
-        """The missing parents of pending events."""
+        """Return the missing parents of pending events."""
         return self._pending.missing()
 
     def lacks(self, have: ShortFrontier) -> bool:
-        """Has the peer with the frontier `have` events that we lack? Shorter branches of forks do not show here."""
-        ours = {tip.author: tip for tip in shortened(self._tips)}
+        """Return whether a peer with the frontier `have` has events that this clock lacks.
+
+        Shorter branches of a fork are not detected.
+        """
+        local_tips = {tip.author: tip for tip in shortened(self._tips)}
         for tip in have:
-            mine = ours.get(tip.author)
-            if mine is None or (tip.seq >= mine.seq and tip != mine):
+            local_tip = local_tips.get(tip.author)
+            if local_tip is None or (tip.seq >= local_tip.seq and tip != local_tip):
                 return True
         return False
 
     def insert(self, event: Event, *, answered: bool = False) -> list[Event]:
-        """Inserts `event` and what waited for it, in causal order; a known one changes nothing.
+        """Insert `event` and any pending events that it unblocks, in causal order. Ignore an event that is known.
 
-        Returns what was inserted, which must be made durable before anybody sees it. Raises BadMessage if the event
-        can never be part of this coterie. `answered`: it is part of an answer, which leaves out only what its sender
-        forgot.
+        Return the inserted events. The caller must make them durable before exposing them. Raise BadMessage if the
+        event can never be part of this coterie. Set `in_response` if the event is part of a sync response, which omits
+        only events that the sender has pruned.
         """
         if self._has(event.header):
             return []
         if self.cut.covers(event.header):
             return self._insert_below(event)
-        forgotten = answered and self.others_forgot > 0
+        parents_may_be_pruned = answered and self.others_forgot > 0
         if event.cid in self._pending:
-            if not forgotten:
+            if not parents_may_be_pruned:
                 return []
             self._pending.remove(event)
-        lacking = self._lacking(event)
-        if lacking and not (forgotten and self._goes_on(event)):
-            self._wait(event, lacking)
+        missing = self._lacking(event)
+        if missing and not (parents_may_be_pruned and self._goes_on(event)):
+            self._wait(event, missing)
             return []
         try:
             self._check(event)
@@ -202,88 +217,95 @@ class Clock:
         return [event, *self._wake(event.cid)]
 
     def _insert_below(self, event: Event) -> list[Event]:
-        """What lies below the cut is settled: nothing is added to it later, but where a whole clock is taken over."""
+        """Insert an event that is below the horizon, but only during a transfer of the full clock."""
         if not self.takes_all or event.header.author not in self.entries:
             return []
         if event.header.coterie != self.coterie:
-            raise BadMessage("an event of another coterie")
+            raise BadMessage("the event belongs to another coterie")
         self._add(event)
         return [event]
 
     def hear_of(self, checkpoint: Checkpoint, header: Header) -> None:
-        """Notes that others may forget, whether this peer does or not."""
+        """Record that other peers may prune up to `checkpoint`, whether or not this peer applies it."""
         self.others_forgot = max(self.others_forgot, min(checkpoint.lamport, header.lamport))
 
     def heed(self, checkpoint: Checkpoint) -> None:
-        """Leaves out of the fingerprint and of the heads what lies below a cut, and lets go of what waits there."""
-        before = dict(self.cut.seqs)
+        """Raise the horizon, and remove the events below it from the fingerprint, the heads and the pending pool."""
+        previous_seqs = dict(self.cut.seqs)
         self.cut.raise_to(checkpoint)
         for author, until in self.cut.seqs.items():
-            after = max(1, before.get(author, 0))  # a first event never lies below
-            gone = sum(int.from_bytes(digest, "big") for digest in self._stored.digests(author, after, until))
-            self._fingerprint = (self._fingerprint - gone) % _FINGERPRINT_MODULUS
+            after = max(1, previous_seqs.get(author, 0))  # an entry is never below the horizon
+            pruned_sum = sum(int.from_bytes(digest, "big") for digest in self._stored.digests(author, after, until))
+            self._fingerprint = (self._fingerprint - pruned_sum) % _FINGERPRINT_MODULUS
         for header in self.lasting.values():
-            if self.cut.covers(header) and header.seq > before.get(header.author, 0):
+            if self.cut.covers(header) and header.seq > previous_seqs.get(header.author, 0):
                 self._count(header.cid)
         self._heads = self._heads_above()
         self._pending.drop(self.cut.covers)
 
     def _heads_above(self) -> dict[Cid, Header]:
-        """The heads above the cut. If there are none, a branch of a log below follows from them."""
+        """Return the heads above the horizon.
+
+        If there are none, a branch below the horizon descends from the real heads, so search among its ancestors.
+        """
         heads = self._heads
         while heads:
-            above = {cid: head for cid, head in heads.items() if not self.cut.reaches(head.author, head.seq)}
-            if above:
-                return above
-            before = (self.header(parent) for head in heads.values() for parent in head.parents)
-            heads = {head.cid: head for head in before if head is not None}
+            heads_above = {cid: head for cid, head in heads.items() if not self.cut.reaches(head.author, head.seq)}
+            if heads_above:
+                return heads_above
+            parents = (self.header(parent) for head in heads.values() for parent in head.parents)
+            heads = {head.cid: head for head in parents if head is not None}
         return self._heads
 
-    def sum_of_lasting(self, cut: Mapping[PeerId, int]) -> bytes:
-        """The sum of the hashes of all events below a cut that every peer must have, 32 bytes.
+    def sum_of_lasting(self, horizon: Mapping[PeerId, int]) -> bytes:
+        """Return the 32-byte fingerprint of the events below `horizon` that every peer must have.
 
-        These tell of members and of registered workflows, or are by an author whose log has branches. So who knows a
-        branch that the others never heard of notices it.
+        These are the permanent events (membership and registered workflows) and the events in the forked part of a log.
+        A peer that has a branch that is unknown to the others therefore sees a mismatch.
         """
-        forks = {author: seq for author, seq in self.forks.items() if seq <= cut.get(author, 0)}
-        below = [header for header in self.lasting.values() if header.seq <= cut.get(header.author, 0)]
-        digests = [event_digest(each.cid) for each in below if each.seq < forks.get(each.author, SEQ_MAX)]
+        forks = {author: seq for author, seq in self.forks.items() if seq <= horizon.get(author, 0)}
+        permanent = [header for header in self.lasting.values() if header.seq <= horizon.get(header.author, 0)]
+        digests = [event_digest(event.cid) for event in permanent if event.seq < forks.get(event.author, SEQ_MAX)]
         for author, seq in forks.items():
-            digests += self._stored.digests(author, seq - 1, cut[author])
+            digests += self._stored.digests(author, seq - 1, horizon[author])
         total = sum(int.from_bytes(digest, "big") for digest in digests) % _FINGERPRINT_MODULUS
         return total.to_bytes(32, "big")
 
     def forgot(self, count: int, events: Iterable[Event] = ()) -> None:
-        """The store has dropped events, and `count` are left."""
+        """Update the clock after the store has deleted `events`. `count` is the number of events that remain."""
         self.count = count
         for event in events:
             self._recent.pop(event.cid, None)
             self.bytes_of[event.header.author] -= len(event.data)
 
-    def begin_at(self, checkpoints: Iterable[Event], excerpt: Excerpt | None = None) -> None:
-        """Begins, without any events yet, where events were forgotten by these checkpoints, or with an excerpt."""
-        if excerpt is not None:
-            self.excerpt, self.cut = excerpt, cut_at(excerpt)
-            self.others_forgot = self._latest = excerpt.lamport
+    def begin_at(self, checkpoints: Iterable[Event], snapshot: Excerpt | None = None) -> None:
+        """Initialize an empty clock at the horizon of `checkpoints`, or at that of a partial snapshot."""
+        if snapshot is not None:
+            self.excerpt, self.cut = snapshot, cut_at(snapshot)
+            self.others_forgot = self._latest = snapshot.lamport
         for header, checkpoint in checkpoints_of(checkpoints):
             self.cut.raise_to(checkpoint)
             self.hear_of(checkpoint, header)
             self._latest = max(self._latest, header.lamport)
 
     def become(self, other: "Clock") -> None:
-        """Takes the place of another clock, for all that ask either of them. The store is about to hold its events."""
-        stored = self._stored
+        """Share the state of `other`, so that references to either clock see the same state.
+
+        This clock keeps its store, which the caller must fill with the events of `other`.
+        """
+        store = self._stored
         self.__dict__ = other.__dict__
-        self._stored, self.takes_all = stored, False
+        self._stored, self.takes_all = store, False
 
     def restore(self, event: Event) -> None:
-        """Takes in, in the order in which they were inserted, events that this peer checked and stored earlier."""
+        """Add an event that this peer validated and stored earlier. Restore events in their original order."""
         self._add(event, saved=True)
 
     def _goes_on(self, event: Event) -> bool:
-        """May what an event follows from be forgotten? Its author's event before it must be known, or lie below.
+        """Return whether an event may be accepted on the assumption that its missing parents were pruned.
 
-        A first event follows from an entry of who invited its author, and entries last.
+        Its author's previous event must be known or below the horizon. An entry must have the issuer's entry as a
+        parent, because entries are never pruned.
         """
         header = event.header
         if header.lamport > self._latest + LEAP_MAX:
@@ -294,19 +316,19 @@ class Clock:
 
     def _lacking(self, event: Event) -> list[Cid]:
         header = event.header
-        forgotten = header.prev is None or self.cut.reaches(header.author, header.seq - 1)
-        wanted = header.parents if forgotten else (*header.parents, cast(Cid, header.prev))
-        return [cid for cid in dict.fromkeys(wanted) if not self.knows(cid)]
+        skip_prev = header.prev is None or self.cut.reaches(header.author, header.seq - 1)
+        required = header.parents if skip_prev else (*header.parents, cast(Cid, header.prev))
+        return [cid for cid in dict.fromkeys(required) if not self.knows(cid)]
 
-    def _wait(self, event: Event, lacking: Sequence[Cid]) -> None:
+    def _wait(self, event: Event, missing: Sequence[Cid]) -> None:
         if event.header.coterie != self.coterie:
-            raise BadMessage("an event of another coterie")
-        if event.header.author in self.entries:  # strangers do not fill the pool; a newcomer's events come back by sync
-            self._pending.add(event, lacking)
+            raise BadMessage("the event belongs to another coterie")
+        if event.header.author in self.entries:  # Non-members must not fill the pool; sync redelivers their events.
+            self._pending.add(event, missing)
 
-    def _wake(self, arrived: Cid) -> list[Event]:
-        woken: list[Event] = []
-        queue = [arrived]
+    def _wake(self, inserted_cid: Cid) -> list[Event]:
+        unblocked: list[Event] = []
+        queue = [inserted_cid]
         while queue:
             for event in self._pending.waiting_for(queue.pop(0)):
                 if self._lacking(event):
@@ -314,47 +336,55 @@ class Clock:
                 self._pending.remove(event)
                 try:
                     self._check(event)
-                except BadMessage:  # it was let in to wait before its parents could tell that it is worthless
+                except BadMessage:  # it could not be validated until its parents arrived
                     self._pending.drop_descendants(event.cid)
                     continue
                 self._add(event)
-                woken.append(event)
+                unblocked.append(event)
                 queue.append(event.cid)
-        return woken
+        return unblocked
 
     def _check(self, event: Event) -> None:
         header = event.header
         if header.coterie is None:
             if event.cid != self.coterie or not (event.ops and isinstance(event.ops[0], Genesis)):
-                raise BadMessage("a genesis of another coterie")
+                raise BadMessage("the genesis belongs to another coterie")
             return
         if header.coterie != self.coterie:
-            raise BadMessage("an event of another coterie")
-        relatives = [self.header(cid) for cid in header.parents]
+            raise BadMessage("the event belongs to another coterie")
+        predecessors = [self.header(cid) for cid in header.parents]
         if header.prev is None:
             self._check_entry(event)
         else:
             prev = self.header(header.prev)
             if prev is not None and (prev.author != header.author or prev.seq + 1 != header.seq):
                 raise BadMessage("event: prev is not the author's previous event")
-            relatives.append(prev)
-        self._check_lamport(header, [each.lamport for each in relatives if each is not None])
+            predecessors.append(prev)
+        self._check_lamport(header, [predecessor.lamport for predecessor in predecessors if predecessor is not None])
 
-    def _check_lamport(self, header: Header, known: Sequence[int]) -> None:
-        """Where others may forget, who lacks a parent takes in what follows from it: so must those who have it."""
-        if header.lamport > self._latest + LEAP_MAX if self.others_forgot else header.lamport != 1 + max(known):
-            raise BadMessage("event: lamport does not follow from the parents")
+    def _check_lamport(self, header: Header, parent_lamports: Sequence[int]) -> None:
+        """Raise BadMessage if the event's Lamport time is invalid.
+
+        Once peers may prune, a peer that lacks a parent cannot check the exact value. Peers that have the parent must
+        accept the same events, so all peers check only an upper bound.
+        """
+        if (
+            header.lamport > self._latest + LEAP_MAX
+            if self.others_forgot
+            else header.lamport != 1 + max(parent_lamports)
+        ):
+            raise BadMessage("event: lamport is inconsistent with its parents")
 
     def _check_entry(self, event: Event) -> None:
         join = event.ops[0] if event.ops else None
         if not isinstance(join, Join):
-            raise BadMessage("a stranger's event")
+            raise BadMessage("the author's first event does not start with a join")
         check_join_untrusted(join, self.coterie, event.header.author, event.header.time_ms)
         if not self._is_invited(event):
-            raise BadMessage("join: the certificate is not by an admin among the event's parents")
+            raise BadMessage("join: no parent of the event makes the certificate's issuer an admin")
 
     def _is_invited(self, event: Event) -> bool:
-        """Is the entry that made the issuer of its certificate an admin among the parents of a first event?"""
+        """Return whether one of the parents of an entry is the entry that made the certificate's issuer an admin."""
         join = event.ops[0] if event.ops else None
         entries = self.entries.get(join.certificate.issuer, {}) if isinstance(join, Join) else {}
         return any(entries.get(parent, False) for parent in event.header.parents)
@@ -374,15 +404,17 @@ class Clock:
             self._place(header)
         self._advance(header)
         if header.prev is None:
-            first = event.ops[0]
-            admin = isinstance(first, Genesis) or (isinstance(first, Join) and "admin" in first.certificate.roles)
-            self.entries.setdefault(header.author, {})[event.cid] = admin
+            first_op = event.ops[0]
+            is_admin = isinstance(first_op, Genesis) or (
+                isinstance(first_op, Join) and "admin" in first_op.certificate.roles
+            )
+            self.entries.setdefault(header.author, {})[event.cid] = is_admin
 
     def _count(self, cid: Cid) -> None:
         self._fingerprint = (self._fingerprint + int.from_bytes(link(cid)[4:], "big")) % _FINGERPRINT_MODULUS
 
     def _place(self, header: Header) -> None:
-        """Gives an event its place among the heads, and notes which of those before it are not known."""
+        """Update the heads for a new event, and record which of its parents are missing."""
         for parent in header.parents:
             self._heads.pop(parent, None)
         if header.cid in self._absent:
@@ -394,16 +426,16 @@ class Clock:
             self._absent.update(cid for cid in header.parents if not self._is_inserted(cid))
 
     def _is_inserted(self, cid: Cid) -> bool:
-        """Is an event known, and not only stored? At a start the store has those that are still to come."""
+        """Return whether the event is inserted, not just stored. At startup, the store also has unrestored events."""
         header = self.header(cid)
         tip = None if header is None else self._tips.get(header.author)
         return header is not None and tip is not None and header.seq <= tip.seq
 
     def _forget_recent(self, saved: bool) -> None:
-        """Drops headers that the store can return, many at once, since reads from the store are slow.
+        """Evict headers that the store can return. Evict them in batches, because store reads are slow.
 
-        One fsync pays for many events, and until then the clock alone knows them. They are saved in the order in which
-        they were inserted, so the newest of those to be dropped speaks for all.
+        Many events share one fsync, and until it completes only the clock has them. Events are saved in insertion
+        order, so if the newest eviction candidate is stored, all of them are.
         """
         if len(self._recent) < self._forget_at:
             return
@@ -422,15 +454,18 @@ class Clock:
         if header.seq == tip.seq and header.cid < tip.cid:
             self._tips[header.author] = Tip(header.seq, header.cid)
 
-    def write(self, key: SigningKey, ops: tuple[Op, ...], time_ms: int, over: Collection[Cid] = ()) -> Event:
-        """Writes and inserts the next event of `key`, over the newest heads. Raises ValueError if it is too large.
+    def write(
+        self, key: SigningKey, ops: tuple[Op, ...], time_ms: int, required_parents: Collection[Cid] = ()
+    ) -> Event:
+        """Create, sign and insert the next event of `key`, with the newest heads as parents.
 
-        `over` names events, at most PARENTS_MAX, that are to be among the parents in any case.
+        `required_parents` lists at most PARENTS_MAX events that must be among the parents. Raise ValueError if the
+        event is too large.
         """
         tip = self._tips.get(key.peer_id)
         if tip is None:
-            raise ValueError("the author has not entered this coterie")
-        parents = self._parents(over)
+            raise ValueError("the author has not joined this coterie")
+        parents = self._parents(required_parents)
         prev = cast(Header, self.header(tip.cid))
         lamport = 1 + max(prev.lamport, *(head.lamport for head in parents))
         event = write_event(
@@ -446,35 +481,37 @@ class Clock:
         self._add(event)
         return event
 
-    def _parents(self, wanted: Collection[Cid]) -> list[Header]:
-        """The events of that name and the newest heads, as many as there is room for, newest first."""
-        named = [cast(Header, self.header(cid)) for cid in wanted]
-        heads = [head for head in self.sound_heads if head.cid not in wanted]
-        return sorted([*named, *heads][:PARENTS_MAX], key=_newest_first)
+    def _parents(self, required_cids: Collection[Cid]) -> list[Header]:
+        """Return the required parents plus as many of the newest heads as fit, newest first."""
+        required = [cast(Header, self.header(cid)) for cid in required_cids]
+        heads = [head for head in self.sound_heads if head.cid not in required_cids]
+        return sorted([*required, *heads][:PARENTS_MAX], key=_newest_first)
 
     def is_ancestor(self, older: Cid, newer: Header, *, below: bool = False) -> bool:
-        """Is `older` in the causal past of `newer`? Walks back, but never below the Lamport time of `older`.
+        """Return whether `older` is in the causal past of `newer`. The search stops at the Lamport time of `older`.
 
-        What lies below the cut is nobody's past, but for those who look at what lies there (`below`).
+        Paths through events below the horizon are ignored unless `include_below_horizon` is set.
         """
         target = self.header(older)
         return target is not None and self.knows_any(newer, (target,), below=below)
 
     def precedes(self, older: Header, newer: Header) -> bool:
-        """The same. What was forgotten comes before all that has a greater Lamport time."""
+        """Like `is_ancestor`, except that an event below the horizon precedes all events with a greater Lamport
+        time.
+        """
         if self.cut.covers(older):
             return older.lamport < newer.lamport
         return self.is_ancestor(older.cid, newer)
 
     def is_tip_of(self, tip: Tip, author: PeerId) -> bool:
-        """Is there such an event by the author?"""
+        """Return whether `tip` identifies a known event of `author`."""
         header = self.header(tip.cid)
         return header is not None and (header.author, header.seq) == (author, tip.seq)
 
     def leads_to(self, event: Header, tip: Tip) -> bool:
-        """Is `event` the one that `tip` names, or one of its author's before it? `tip` is of the same author.
+        """Return whether `event` is the event `tip` or precedes it in the log. Both must have the same author.
 
-        Walks back only in the part of a log that has several branches.
+        The `prev` chain is followed only in the forked part of a log.
         """
         if event.seq > tip.seq:
             return False
@@ -486,20 +523,20 @@ class Clock:
         return branch[tip.seq - event.seq] == event.cid
 
     def knows_any(self, newer: Header, older: Iterable[Placed], *, below: bool = False) -> bool:
-        """Is one of several events in the causal past of `newer`? However many they are, it walks back once."""
-        wanted = {event.cid: event.lamport for event in older if event.lamport < newer.lamport}
-        if not wanted:
+        """Return whether any event in `older` is in the causal past of `newer`, using a single traversal."""
+        targets = {event.cid: event.lamport for event in older if event.lamport < newer.lamport}
+        if not targets:
             return False
-        least = min(wanted.values())
+        least_lamport = min(targets.values())
         seen: set[Cid] = set()
         stack = [newer]
         while stack:
             header = stack.pop()
             for cid in header.parents if header.prev is None else (*header.parents, header.prev):
-                if cid in wanted:
+                if cid in targets:
                     return True
                 parent = self.header(cid)
-                if cid in seen or parent is None or parent.lamport <= least:
+                if cid in seen or parent is None or parent.lamport <= least_lamport:
                     continue
                 if self.cut.covers(parent) and not below:
                     continue

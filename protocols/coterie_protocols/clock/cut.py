@@ -1,7 +1,8 @@
-"""The cut below which a coterie forgets: for each author the number of the last event that it may forget.
+"""The pruning horizon: for each author, the sequence number of the last event that may be pruned.
 
-What lies below has no effect any more but for what lasts: members, registered workflows, notes and caches. It counts
-as nobody's past either, so that peers which still have it judge like those that dropped it.
+Events below the horizon have no effect, except on members, registered workflows, notes and caches. They are also
+excluded from the causal past of other events, so peers that still have them reach the same results as peers that have
+deleted them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,7 +25,7 @@ from coterie_protocols.identity import PeerId
 
 
 def tells_what_lasts(ops: Iterable[Op]) -> bool:
-    """Do ops tell of members, or of a workflow that is somebody's own? Such events count for ever."""
+    """Return whether any op affects membership or a non-shared registered workflow. Such events are never pruned."""
     return any(
         isinstance(op, Rules | Remove | SetRoles | NameHeir | RecoveryKey)
         or (isinstance(op, Register | Unregister) and not op.shared)
@@ -32,22 +33,23 @@ def tells_what_lasts(ops: Iterable[Op]) -> bool:
     )
 
 
-def is_within(cut: Mapping[PeerId, int], other: Mapping[PeerId, int]) -> bool:
-    """Does a cut lie nowhere above another one?"""
-    return all(seq <= other.get(author, 0) for author, seq in cut.items())
+def is_within(horizon: Mapping[PeerId, int], other: Mapping[PeerId, int]) -> bool:
+    """Return whether `horizon` is at or below `other` for every author."""
+    return all(seq <= other.get(author, 0) for author, seq in horizon.items())
 
 
 def _outdoes(checkpoint: Checkpoint, other: Checkpoint) -> bool:
-    """Does a later checkpoint say no less than another one?"""
+    """Return whether `checkpoint` is at least as recent as `other` and covers its whole horizon."""
     return other.time_ms <= checkpoint.time_ms and is_within(other.cut, checkpoint.cut)
 
 
 @dataclass(slots=True)
 class Cut:
-    """The cut of all checkpoints that this peer heeds together: of each author the later event counts.
+    """The merged horizon of all checkpoints that this peer has applied: the greatest `seq` for each author.
 
-    `lamport` is the greatest Lamport time below, `time_ms` when that was known at the latest. `runs` has the number of
-    runs below by repository and file, `kept` the runs that stay all the same.
+    `lamport` is the greatest Lamport time below the horizon, and `time_ms` is the time by which all of those events had
+    been received. `run_counts` has the number of runs below the horizon by repository and workflow file.
+    `retained_runs` are exempt from pruning.
     """
 
     seqs: dict[PeerId, int] = field(default_factory=dict[PeerId, int])
@@ -61,31 +63,34 @@ class Cut:
         return bool(self.seqs)
 
     def reaches(self, author: PeerId, seq: int) -> bool:
-        """Does an event of that number lie below?"""
+        """Return whether `seq` is at or below the horizon for `author`."""
         return seq <= self.seqs.get(author, 0)
 
     def covers(self, event: Header) -> bool:
-        """Does an event lie below? An author's first event never does: it makes a member."""
+        """Return whether an event is below the horizon. An entry never is, because it establishes membership."""
         return event.prev is not None and self.reaches(event.author, event.seq)
 
     def includes(self, checkpoint: Checkpoint) -> bool:
-        """Does a checkpoint say nothing new?"""
+        """Return whether the horizon of `checkpoint` is already covered by this horizon."""
         return is_within(checkpoint.cut, self.seqs)
 
     def is_behind(self, have: ShortFrontier) -> bool:
-        """Does somebody with this frontier lack events that lie below? A full one leaves out those with few events."""
-        theirs = {tip.author: tip.seq for tip in have}
-        left_out = SEQ_MAX if len(have) == AUTHORS_MAX else 0
-        return any(theirs.get(short_author(author), left_out) < seq for author, seq in self.seqs.items())
+        """Return whether a peer with the frontier `have` lacks events below the horizon.
+
+        A frontier of the maximum size omits the authors with the fewest events, so those are assumed to be complete.
+        """
+        remote_seqs = {tip.author: tip.seq for tip in have}
+        omitted_seq = SEQ_MAX if len(have) == AUTHORS_MAX else 0
+        return any(remote_seqs.get(short_author(author), omitted_seq) < seq for author, seq in self.seqs.items())
 
     def raise_to(self, checkpoint: Checkpoint) -> None:
-        """Heeds one checkpoint more."""
-        self.heeded = (*(each for each in self.heeded if not _outdoes(checkpoint, each)), checkpoint)
+        """Merge a checkpoint into the horizon."""
+        self.heeded = (*(applied for applied in self.heeded if not _outdoes(checkpoint, applied)), checkpoint)
         for author, seq in checkpoint.cut.items():
             self.seqs[author] = max(seq, self.seqs.get(author, 0))
         self.lamport = max(self.lamport, checkpoint.lamport)
         if checkpoint.time_ms >= self.time_ms:
             self.kept = checkpoint.kept | (self.kept if checkpoint.time_ms == self.time_ms else frozenset())
         self.time_ms = max(self.time_ms, checkpoint.time_ms)
-        for repository, workflow, runs in checkpoint.runs:
-            self.runs[repository, workflow] = max(runs, self.runs.get((repository, workflow), 0))
+        for repository, workflow, count in checkpoint.runs:
+            self.runs[repository, workflow] = max(count, self.runs.get((repository, workflow), 0))

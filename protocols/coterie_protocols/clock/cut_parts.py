@@ -1,7 +1,7 @@
-"""The cut of a checkpoint in a coterie with more members, former ones included, than an event has room for.
+"""Splitting of a checkpoint's horizon that has too many authors (including former members) for one event.
 
-It is written in parts, each an op of its own, and the checkpoint that follows names them by their hashes. Who reads the
-checkpoint knows them all, since they are in its past: so nobody ever heeds a part of a cut.
+Each part is written as a separate op, and the checkpoint that follows lists the parts by hash. The parts are in the
+checkpoint's causal past, so every peer that has the checkpoint has all of them. A partial horizon is never applied.
 """
 
 import hashlib
@@ -15,11 +15,11 @@ from coterie_protocols.clock.ops import Checkpoint, CutPart
 from coterie_protocols.encoding import Cid, encode
 
 PART_AUTHORS_MAX: Final = 600
-"""A checkpoint has room for so many authors, beside all the runs that it may keep."""
+"""The number of authors that fit into a checkpoint along with the maximum number of retained runs."""
 
 
 def split(op: Checkpoint) -> tuple[Checkpoint, list[CutPart]]:
-    """A checkpoint as it is to be written, and the parts of its cut that must come before it, if it is too large."""
+    """Return the checkpoint to write and, if its horizon is too large, the parts that must be written before it."""
     if len(op.cut) <= PART_AUTHORS_MAX:
         return op, []
     authors = sorted(op.cut)
@@ -33,40 +33,44 @@ def _name(part: CutPart) -> bytes:
 
 
 class CutParts:
-    """The parts that are known, by their hashes, each with the event that brought it."""
+    """The known horizon parts by hash, each with the header of the event that contains it."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, tuple[Header, CutPart]] = {}
 
     def take(self, header: Header, part: CutPart) -> None:
-        """Takes in a part; the checkpoint that names it comes later."""
+        """Record a part. The checkpoint that refers to it arrives later."""
         self._known.setdefault(_name(part), (header, part))
 
     def whole(self, op: Checkpoint) -> Checkpoint | None:
-        """A checkpoint with all of its cut; None if it names a part that nobody wrote before it."""
+        """Return the checkpoint with its complete horizon, or None if it refers to an unknown part."""
         if not op.parts:
             return op
         if not self._known.keys() >= set(op.parts):
             return None
-        cuts = [self._known[name][1].cut for name in op.parts]
-        return replace(op, cut={author: seq for cut in cuts for author, seq in cut.items()})
+        horizons = [self._known[part_hash][1].cut for part_hash in op.parts]
+        return replace(op, cut={author: seq for horizon in horizons for author, seq in horizon.items()})
 
     def events(self, op: Checkpoint) -> tuple[Cid, ...]:
-        """The events that hold the parts of a known checkpoint's cut."""
-        return tuple(dict.fromkeys(self._known[name][0].cid for name in op.parts))
+        """Return the CIDs of the events that contain the horizon parts of a known checkpoint."""
+        return tuple(dict.fromkeys(self._known[part_hash][0].cid for part_hash in op.parts))
 
-    def forget(self, is_below: Callable[[Header], bool], known: Iterable[Checkpoint]) -> None:
-        """Lets go of old parts that none of the known checkpoints names."""
-        named = {name for op in known for name in op.parts}
-        self._known = {name: said for name, said in self._known.items() if name in named or not is_below(said[0])}
+    def forget(self, is_below_horizon: Callable[[Header], bool], checkpoints: Iterable[Checkpoint]) -> None:
+        """Drop the parts below the horizon that none of `checkpoints` refers to."""
+        referenced = {part_hash for op in checkpoints for part_hash in op.parts}
+        self._known = {
+            part_hash: entry
+            for part_hash, entry in self._known.items()
+            if part_hash in referenced or not is_below_horizon(entry[0])
+        }
 
 
 def checkpoints_of(events: Iterable[Event]) -> Iterator[tuple[Header, Checkpoint]]:
-    """The checkpoints that these events hold, parts first."""
+    """Yield the checkpoints in `events` with their complete horizons. Parts must precede their checkpoint."""
     parts = CutParts()
     for event in events:
         for op in event.ops:
             if isinstance(op, CutPart):
                 parts.take(event.header, op)
-            elif isinstance(op, Checkpoint) and (whole := parts.whole(op)) is not None:
-                yield event.header, whole
+            elif isinstance(op, Checkpoint) and (checkpoint := parts.whole(op)) is not None:
+                yield event.header, checkpoint

@@ -1,4 +1,4 @@
-"""Founds a coterie, and lets others enter it: first events, certificates of invitations, and the long token."""
+"""Creation of a coterie and admission to it: entries, invitation certificates, and the long token format."""
 
 import base64
 import binascii
@@ -23,9 +23,9 @@ TOKEN_EVENTS_MAX: Final = 32
 
 
 def found_coterie(key: SigningKey, name: str, nonce: bytes, time_ms: int, recovery: PeerId | None = None) -> Event:
-    """The genesis event of a new coterie; its CID is the coterie's id. `nonce` is 16 random bytes.
+    """Return the genesis of a new coterie. Its CID is the coterie id. `nonce` is 16 random bytes.
 
-    Who joins by an invitation for the key `recovery` comes before the founder.
+    A peer that joins with the invitation key `recovery` outranks the founder.
     """
     recovery_keys = () if recovery is None else (RecoveryKey(recovery),)
     return write_event(
@@ -41,21 +41,21 @@ def found_coterie(key: SigningKey, name: str, nonce: bytes, time_ms: int, recove
 
 
 class Placed(Protocol):
-    """An event, as far as those that are written over it must know it."""
+    """The attributes of an event that are needed to use it as a parent."""
 
     @property
     def cid(self) -> Cid:
-        """The id of the event."""
+        """The CID of the event."""
         ...
 
     @property
     def lamport(self) -> int:
-        """Its Lamport time."""
+        """The Lamport time of the event."""
         ...
 
 
 def enter_coterie(key: SigningKey, genesis: Cid, issuer_entry: Placed, join: Join, time_ms: int) -> Event:
-    """A newcomer's first event, over the genesis and the issuer's own entry."""
+    """Return the first event of a joining peer. Its parents are the issuer's entry and the genesis."""
     parents = (issuer_entry.cid,) if issuer_entry.cid == genesis else (issuer_entry.cid, genesis)
     return write_event(
         key,
@@ -79,7 +79,7 @@ def issue_certificate(
     expires_ms: int,
     uses: int,
 ) -> Certificate:
-    """A certificate signed by `key`, which must be an admin's to be of use."""
+    """Return a certificate signed by `key`. Peers accept it only if `key` belongs to an admin."""
     unsigned = Certificate(coterie, key.peer_id, invite, roles, labels, expires_ms, uses, b"")
     signature = key.sign(CERTIFICATE_DOMAIN + encode(certificate_body(unsigned)))
     return Certificate(coterie, key.peer_id, invite, roles, labels, expires_ms, uses, signature)
@@ -94,35 +94,35 @@ def join_op(
     labels: tuple[str, ...],
     slots: int,
 ) -> Join:
-    """The op by which `newcomer` enters: it proves possession of the invite's key for this one peer id."""
+    """Return the `join` op for `joining_peer`. Its proof of possession of the invitation key is tied to that id."""
     proof = invite_key.sign(_proof_message(certificate.coterie, newcomer))
     return Join(certificate, proof, name, labels, slots)
 
 
-def check_join_untrusted(join: Join, coterie: Cid, newcomer: PeerId, time_ms: int) -> None:
-    """Returns if certificate and proof hold for `newcomer` at `time_ms`. Raises BadMessage."""
+def check_join_untrusted(join: Join, coterie: Cid, joining_peer: PeerId, time_ms: int) -> None:
+    """Raise BadMessage unless the certificate and the proof are valid for `joining_peer` at `time_ms`."""
     certificate = join.certificate
     if certificate.coterie != coterie:
-        raise BadMessage("join: the certificate is of another coterie")
+        raise BadMessage("join: the certificate belongs to another coterie")
     if time_ms > certificate.expires_ms:
         raise BadMessage("join: the certificate had expired")
     check_certificate_untrusted(certificate)
-    verify_untrusted(certificate.invite, _proof_message(coterie, newcomer), join.proof)
+    verify_untrusted(certificate.invite, _proof_message(coterie, joining_peer), join.proof)
 
 
 def check_certificate_untrusted(certificate: Certificate) -> None:
-    """Returns if the certificate is signed by its issuer. Raises BadMessage."""
+    """Raise BadMessage unless the certificate is signed by its issuer."""
     body = CERTIFICATE_DOMAIN + encode(certificate_body(certificate))
     verify_untrusted(certificate.issuer, body, certificate.signature)
 
 
-def _proof_message(coterie: Cid, newcomer: PeerId) -> bytes:
-    return PROOF_DOMAIN + coterie.encode() + b"\n" + newcomer.encode()
+def _proof_message(coterie: Cid, joining_peer: PeerId) -> bytes:
+    return PROOF_DOMAIN + coterie.encode() + b"\n" + joining_peer.encode()
 
 
 @dataclass(frozen=True, slots=True)
 class LongToken:
-    """The contents of a long token: `events` are the genesis and the entries that lead to the issuer."""
+    """The contents of a long token. `events` has the genesis and the entries that lead to the issuer."""
 
     events: tuple[Event, ...]
     certificate: Certificate
@@ -131,7 +131,7 @@ class LongToken:
 
 
 def token_to_text(token: LongToken) -> str:
-    """The token as one word."""
+    """Encode a long token as a string without whitespace."""
     value: dict[str, Value] = {
         "events": [event.data for event in token.events],
         "certificate": certificate_to_value(token.certificate),
@@ -142,29 +142,29 @@ def token_to_text(token: LongToken) -> str:
 
 
 def token_from_text_untrusted(text: str) -> LongToken:
-    """Decodes a token. Raises BadMessage."""
+    """Decode a long token. Raise BadMessage if it is malformed."""
     text = "".join(text.split())
     if not text.startswith(TOKEN_PREFIX) or len(text) > 2 * TOKEN_BYTES_MAX:
-        raise BadMessage(f"it should begin with {TOKEN_PREFIX}")
+        raise BadMessage(f"the token must start with {TOKEN_PREFIX}")
     body = text[len(TOKEN_PREFIX) :]
     try:
         data = base64.b64decode(body + "=" * (-len(body) % 4), altchars=b"-_", validate=True)
         value = decode_value_untrusted(data, TOKEN_BYTES_MAX)
     except (binascii.Error, ValueError, BadMessage):
-        raise BadMessage("its text is damaged, or a part is missing") from None
-    f = Fields(value, "invitation")
-    events = f.items("events", TOKEN_EVENTS_MAX, _event)
+        raise BadMessage("the token is corrupt or incomplete") from None
+    fields = Fields(value, "invitation")
+    events = fields.items("events", TOKEN_EVENTS_MAX, _event)
     if not events or events[0].header.coterie is not None:
-        raise BadMessage("invitation: it does not begin with a genesis")
+        raise BadMessage("invitation: the first event is not a genesis")
     return LongToken(
         events=events,
-        certificate=certificate_untrusted(f.raw("certificate")),
-        invite_seed=f.hex("seed", 32),
-        addresses=f.texts("addresses", ADDRESSES_MAX),
+        certificate=certificate_untrusted(fields.raw("certificate")),
+        invite_seed=fields.hex("seed", 32),
+        addresses=fields.texts("addresses", ADDRESSES_MAX),
     )
 
 
 def _event(value: object) -> Event:
     if not isinstance(value, bytes):
-        raise BadMessage("invitation: not an event")
+        raise BadMessage("invitation: an item of events is not a byte string")
     return decode_event_untrusted(value)

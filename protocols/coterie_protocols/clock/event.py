@@ -1,8 +1,8 @@
-"""The signed, content-addressed node of the Merkle clock, and the frontiers that tell which events a peer holds.
+"""Events, the signed and content-addressed nodes of the Merkle clock, and frontiers, which summarize a set of events.
 
-An event is a DAG-CBOR map whose last key, in canonical order, is `signature`. What is signed is a domain tag,
-then the canonical bytes of the same map without that key; so the signed bytes and the bytes that are stored
-differ only in the map's head and in a tail of fixed size, and nothing is ever re-encoded to be checked.
+An event is a DAG-CBOR map whose last key, in canonical order, is `signature`. The signed message is a domain separator
+followed by the canonical encoding of the same map without that key. The signed bytes and the stored bytes therefore
+differ only in the map header and a fixed-size suffix, so verification never has to re-encode the event.
 """
 
 import hashlib
@@ -48,13 +48,13 @@ AUTHORS_MAX: Final = 1024
 AUTHOR_BYTES: Final = 8
 DIGEST_BYTES: Final = 16
 FINGERPRINT_BYTES: Final = 32
-_HEAD: Final = b"\xaa"  # as an event begins: no codec takes this for a link
+_HEAD: Final = b"\xaa"  # same first byte as an event, so no codec mistakes it for a link
 _TIP: Final = Struct(f">{AUTHOR_BYTES}sQ{DIGEST_BYTES}s")
 
 
 @dataclass(frozen=True, slots=True)
 class Tip:
-    """An author's last event that somebody holds."""
+    """The last event of an author that a peer has."""
 
     seq: int
     cid: Cid
@@ -65,7 +65,7 @@ Frontier = Mapping[PeerId, Tip]
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The part of an event that causality needs. `coterie` is None for the genesis alone."""
+    """The fields of an event that determine causality. `coterie` is None only in the genesis."""
 
     cid: Cid
     coterie: Cid | None
@@ -79,7 +79,7 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A header, its ops, and the exact bytes they came in."""
+    """A decoded event, with the exact bytes of its encoding in `data`."""
 
     header: Header
     ops: tuple[Op, ...]
@@ -87,7 +87,7 @@ class Event:
 
     @property
     def cid(self) -> Cid:
-        """The event's content id."""
+        """The CID of the event."""
         return self.header.cid
 
 
@@ -102,7 +102,7 @@ def write_event(
     time_ms: int,
     ops: tuple[Op, ...],
 ) -> Event:
-    """A new event, signed. Raises ValueError if it would be larger than EVENT_BYTES_MAX."""
+    """Create and sign an event. Raise ValueError if it exceeds EVENT_BYTES_MAX."""
     body: dict[str, Value] = {
         "v": VERSION,
         "coterie": None if coterie is None else link(coterie),
@@ -117,40 +117,40 @@ def write_event(
     signed = encode(body)
     data = bytes((signed[0] + 1,)) + signed[1:] + _TAIL + key.sign(DOMAIN + signed)
     if len(data) > EVENT_BYTES_MAX:
-        raise ValueError(f"an event of {len(data)} bytes; the limit is {EVENT_BYTES_MAX}")
+        raise ValueError(f"the event is {len(data)} bytes long; the limit is {EVENT_BYTES_MAX}")
     header = Header(cid_of_event(data), coterie, key.peer_id, seq, prev, parents, lamport, time_ms)
     return Event(header, ops, data)
 
 
 def decode_event_untrusted(data: bytes, *, verify: bool = True) -> Event:
-    """The event that `data` holds, its signature checked. Raises BadMessage, and nothing else.
+    """Decode an event and verify its signature. Raise only BadMessage, whatever the input.
 
-    `verify=False` is for bytes that this machine verified and stored before.
+    Pass `verify=False` only for bytes that this machine has already verified.
     """
-    f, author = _body_untrusted(data, verify)
-    f.exactly(_BODY_KEYS)
-    f.integer("v", VERSION, VERSION)
+    fields, author = _body_untrusted(data, verify)
+    fields.exactly(_BODY_KEYS)
+    fields.integer("v", VERSION, VERSION)
     header = Header(
         cid=cid_of_event(data),
-        coterie=_optional_link(f.raw("coterie")),
+        coterie=_optional_link(fields.raw("coterie")),
         author=author,
-        seq=f.integer("seq", 1, SEQ_MAX),
-        prev=_optional_link(f.raw("prev")),
-        parents=f.items("parents", PARENTS_MAX, event_cid_from_link_untrusted),
-        lamport=f.integer("lamport", 1, SEQ_MAX),
-        time_ms=f.integer("time", 0, MS_MAX),
+        seq=fields.integer("seq", 1, SEQ_MAX),
+        prev=_optional_link(fields.raw("prev")),
+        parents=fields.items("parents", PARENTS_MAX, event_cid_from_link_untrusted),
+        lamport=fields.integer("lamport", 1, SEQ_MAX),
+        time_ms=fields.integer("time", 0, MS_MAX),
     )
     _check_shape(header)
-    ops = f.items("ops", OPS_MAX, op_untrusted)
+    ops = fields.items("ops", OPS_MAX, op_untrusted)
     if sum(isinstance(op, Claim) for op in ops) > 1:
-        raise BadMessage("event: a claim is named by its event, so there is one at most")
+        raise BadMessage("event: more than one claim")
     return Event(header, ops, data)
 
 
 def _body_untrusted(data: bytes, verify: bool) -> tuple[Fields, PeerId]:
-    """Reads an event up to its signature, which is that of the author who is named there."""
+    """Return the signed fields and the author of an event. If `verify` is set, check the author's signature."""
     if not _TAIL_BYTES < len(data) <= EVENT_BYTES_MAX:
-        raise BadMessage(f"an event of {len(data)} bytes")
+        raise BadMessage(f"invalid event size: {len(data)} bytes")
     if data[0] != 0xA0 + len(_BODY_KEYS) + 1 or not data.startswith(_TAIL, len(data) - _TAIL_BYTES):
         raise BadMessage("not an event")
     signed = bytes((data[0] - 1,)) + data[1:-_TAIL_BYTES]
@@ -163,8 +163,10 @@ def _body_untrusted(data: bytes, verify: bool) -> tuple[Fields, PeerId]:
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """Events that this machine, be it in another process, found to be signed by their authors: the SHA-256 of their
-    bytes. They may be unsound otherwise."""
+    """The SHA-256 hashes of events whose signatures this machine has verified, possibly in another process.
+
+    The events may still be invalid for other reasons.
+    """
 
     digests: frozenset[bytes]
 
@@ -173,7 +175,7 @@ NOTHING_SIGNED: Final = Signed(frozenset())
 
 
 def signed_among(events: Iterable[bytes]) -> Signed:
-    """Finds the events of which `decode_event_untrusted` need not check the signature again."""
+    """Return the hashes of the correctly signed events, so that decoding can skip the signature check for them."""
     return Signed(frozenset(hashlib.sha256(data).digest() for data in events if _is_signed(data)))
 
 
@@ -191,18 +193,18 @@ def _optional_link(value: object) -> Cid | None:
 
 def _check_shape(header: Header) -> None:
     if (header.seq == 1) != (header.prev is None):
-        raise BadMessage("event: prev and seq disagree")
+        raise BadMessage("event: prev must be null if and only if seq is 1")
     if (header.coterie is None) != (not header.parents):
-        raise BadMessage("event: only a genesis has neither coterie nor parents")
+        raise BadMessage("event: coterie and parents must both be set, or both be empty in a genesis")
     if header.coterie is None and (header.seq, header.lamport) != (1, 1):
-        raise BadMessage("event: a genesis is the first of all")
+        raise BadMessage("event: a genesis must have seq 1 and lamport 1")
     if len(set(header.parents)) != len(header.parents):
-        raise BadMessage("event: a parent is named twice")
+        raise BadMessage("event: duplicate parent")
 
 
 @dataclass(frozen=True, slots=True)
 class ShortTip:
-    """An author's last event that somebody holds, by the first bytes of the author's hash and of the event's."""
+    """The compact form of a `Tip`, with prefixes of the author's hash and of the event's hash."""
 
     author: bytes
     seq: int
@@ -210,20 +212,20 @@ class ShortTip:
 
 
 ShortFrontier = tuple[ShortTip, ...]
-"""The short form of a frontier, as peers send it: 32 bytes for each author, enough to find a known event.
+"""The compact form of a frontier that peers exchange: 32 bytes per author, enough to identify a known event.
 
-Nobody can make two events whose hashes begin alike in DIGEST_BYTES: that takes 2^64 tries. Authors are cheaper, but
-those that look alike only have events sent again, until both are known.
+Finding two events whose hashes share the first DIGEST_BYTES takes 2^64 attempts, which is infeasible. A collision of
+author prefixes is cheaper, but only causes events to be sent again until both authors are known.
 """
 
 
 def short_author(peer: PeerId) -> bytes:
-    """The short form of an author."""
+    """Return the hash prefix that identifies an author in a `ShortTip`."""
     return hashlib.sha256(peer.encode()).digest()[:AUTHOR_BYTES]
 
 
 def shortened(frontier: Frontier) -> ShortFrontier:
-    """Shortens a frontier."""
+    """Return the compact form of a frontier."""
     return tuple(
         ShortTip(short_author(author), tip.seq, event_digest(tip.cid)[:DIGEST_BYTES])
         for author, tip in frontier.items()
@@ -231,9 +233,10 @@ def shortened(frontier: Frontier) -> ShortFrontier:
 
 
 def frontier_to_bytes(have: ShortFrontier, fingerprint: bytes) -> bytes:
-    """Encodes a frontier for the wire: the fingerprint, then the tips.
+    """Encode a frontier for the wire: the fingerprint, then the tips.
 
-    Of more authors than there is room for, those with the most to say: what is left out is only sent again.
+    If there are more than AUTHORS_MAX authors, keep those with the longest logs. Omitting an author only causes its
+    events to be sent again.
     """
     if len(have) > AUTHORS_MAX:
         have = tuple(nlargest(AUTHORS_MAX, have, key=lambda tip: (tip.seq, tip.author)))
@@ -241,13 +244,13 @@ def frontier_to_bytes(have: ShortFrontier, fingerprint: bytes) -> bytes:
 
 
 def frontier_from_bytes_untrusted(value: object) -> tuple[ShortFrontier, bytes]:
-    """The tips and the fingerprint that `value` holds. Raises BadMessage."""
+    """Decode a frontier into its tips and its fingerprint. Raise BadMessage if it is malformed."""
     start = len(_HEAD) + FINGERPRINT_BYTES
     if not isinstance(value, bytes) or not value.startswith(_HEAD) or len(value) < start:
         raise BadMessage("not a frontier")
     if (len(value) - start) % _TIP.size or len(value) - start > AUTHORS_MAX * _TIP.size:
-        raise BadMessage(f"a frontier that is cut, or of more than {AUTHORS_MAX} authors")
+        raise BadMessage(f"frontier: truncated, or more than {AUTHORS_MAX} authors")
     have = tuple(ShortTip(*tip) for tip in _TIP.iter_unpack(value[start:]))
     if not all(1 <= tip.seq <= SEQ_MAX for tip in have):
-        raise BadMessage("frontier: not a seq")
+        raise BadMessage("frontier: seq is out of range")
     return have, value[len(_HEAD) : start]

@@ -1,7 +1,7 @@
-"""An excerpt of a clock: what still counts of it, for a newcomer that has yet to take the whole clock over.
+"""Partial snapshots: the subset of a clock that a joining peer needs until it has downloaded the full clock.
 
-It is a cut at the present of the member that made it. Nobody signs it: whoever works with one takes that member's word
-until it has the whole clock, and hands it on to other newcomers alone.
+A snapshot acts like a pruning horizon at the latest events of the member that created it. It is not signed, so the
+receiver trusts that member until it has the full clock, and forwards the snapshot only to other joining peers.
 """
 
 from collections.abc import Mapping
@@ -23,11 +23,11 @@ HEADS_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Excerpt:
-    """The place of an excerpt in the clock.
+    """The position of a partial snapshot in the clock.
 
-    `cut` has the number of each author's last event, `lamport` is the greatest Lamport time, `time_ms` is when it was
-    made. `runs` has the number of runs that are left out, by the file of their workflow and its repository. `kept` are
-    the runs of which all is there. `lasting` is the sum of what lasts (`Clock.sum_of_lasting`).
+    `horizon` has the `seq` of each author's last event, `lamport` is the greatest Lamport time, and `time_ms` is the
+    creation time. `run_counts` has the number of omitted runs by repository and workflow file. `retained_runs` are the
+    runs whose events are all included. For `permanent_fingerprint`, see `Clock.compute_permanent_fingerprint`.
     """
 
     cut: Mapping[PeerId, int]
@@ -39,34 +39,39 @@ class Excerpt:
     kept: frozenset[RunId] = frozenset()
 
 
-def excerpt_to_value(excerpt: Excerpt) -> dict[str, Value]:
-    """The excerpt as it travels."""
+def excerpt_to_value(snapshot: Excerpt) -> dict[str, Value]:
+    """Return the wire representation of a partial snapshot."""
     return {
-        "cut": cut_to_value(excerpt.cut),
-        "lamport": excerpt.lamport,
-        "time": excerpt.time_ms,
-        "lasting": excerpt.lasting.hex(),
-        "heads": [link(head) for head in excerpt.heads],
-        "runs": [list(each) for each in excerpt.runs],
-        "kept": [*sorted(excerpt.kept)],
+        "cut": cut_to_value(snapshot.cut),
+        "lamport": snapshot.lamport,
+        "time": snapshot.time_ms,
+        "lasting": snapshot.lasting.hex(),
+        "heads": [link(head) for head in snapshot.heads],
+        "runs": [list(run_count) for run_count in snapshot.runs],
+        "kept": [*sorted(snapshot.kept)],
     }
 
 
-def excerpt_untrusted(f: Fields) -> Excerpt:
-    """Reads one. Raises BadMessage."""
-    cut = f.mapping("cut", AUTHORS_MAX, lambda value: Fields({"seq": value}, f.what).integer("seq", 1, SEQ_MAX))
+def excerpt_untrusted(fields: Fields) -> Excerpt:
+    """Parse a partial snapshot. Raise BadMessage if it is malformed."""
+    horizon = fields.mapping(
+        "cut", AUTHORS_MAX, lambda value: Fields({"seq": value}, fields.what).integer("seq", 1, SEQ_MAX)
+    )
     return Excerpt(
-        cut={decode_peer_id_untrusted(peer): seq for peer, seq in cut.items()},
-        lamport=f.integer("lamport", 1, SEQ_MAX),
-        time_ms=f.integer("time", 0, MS_MAX),
-        lasting=f.hex("lasting", 32),
-        heads=f.items("heads", HEADS_MAX, event_cid_from_link_untrusted),
-        runs=f.items("runs", FILES_MAX, numbered_untrusted),
-        kept=frozenset(RunId(run) for run in f.texts("kept", RUNS_MAX)),
+        cut={decode_peer_id_untrusted(peer): seq for peer, seq in horizon.items()},
+        lamport=fields.integer("lamport", 1, SEQ_MAX),
+        time_ms=fields.integer("time", 0, MS_MAX),
+        lasting=fields.hex("lasting", 32),
+        heads=fields.items("heads", HEADS_MAX, event_cid_from_link_untrusted),
+        runs=fields.items("runs", FILES_MAX, numbered_untrusted),
+        kept=frozenset(RunId(run) for run in fields.texts("kept", RUNS_MAX)),
     )
 
 
-def cut_at(excerpt: Excerpt) -> Cut:
-    """What an excerpt leaves out, as a cut. No time is given: no run is late because its occasion may be forgotten."""
-    runs = {(repository, workflow): count for repository, workflow, count in excerpt.runs}
-    return Cut(dict(excerpt.cut), excerpt.lamport, 0, runs, excerpt.kept)
+def cut_at(snapshot: Excerpt) -> Cut:
+    """Return the horizon below which a partial snapshot omits events.
+
+    Its time is 0, so that no run is cancelled on the grounds that its trigger key may have been pruned.
+    """
+    run_counts = {(repository, workflow): count for repository, workflow, count in snapshot.runs}
+    return Cut(dict(snapshot.cut), snapshot.lamport, 0, run_counts, snapshot.kept)

@@ -1,4 +1,4 @@
-"""The files that a job keeps for others: what an op says of each."""
+"""The metadata that ops record about artifacts and caches."""
 
 from dataclasses import dataclass, field
 
@@ -7,10 +7,10 @@ from coterie_protocols.names import Cid
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """Files that a job keeps for others, as one blob: a zip file. Names are unique in a run.
+    """An artifact of a job, stored as one blob in zip format. Artifact names are unique within a run.
 
-    A later one takes the place of its namesake; with size 0, which no zip file has, it only takes it away.
-    `created_ms` and `digest`, the SHA-256 of what one downloads, are known beside the op, or 0 and empty.
+    A later artifact replaces an earlier one with the same name. A size of 0, which no zip file has, marks a deletion.
+    `created_ms` and `digest` (the SHA-256 of the download) are not part of the op, and are 0 and empty if unknown.
     """
 
     name: str
@@ -22,8 +22,10 @@ class Artifact:
 
 @dataclass(frozen=True, slots=True)
 class Cache:
-    """Files that later runs may take up, as one blob. `version` is a hash of the paths and the way of packing, `scope`
-    the repository and git ref that saved it."""
+    """A cache that later runs can restore, stored as one blob.
+
+    `version` is a hash of the paths and the compression method. `scope` is the repository and Git ref that saved it.
+    """
 
     key: str
     version: str

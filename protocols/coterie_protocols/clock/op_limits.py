@@ -1,4 +1,7 @@
-"""Keeps the ops of this peer within the limits that all peers check: a refused event would end its log for ever."""
+"""Size limits for the ops that this peer writes.
+
+All peers check these limits. If they rejected one event, they would also reject the rest of this peer's log.
+"""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -15,13 +18,13 @@ BATCH_BYTES: Final = 48 * 1024
 
 
 def objection(op: Op) -> str:
-    """Tells the user why other peers would refuse an event with this op; empty if they would not."""
+    """Return the reason why other peers would reject an event with this op, or an empty string if it is valid."""
     try:
         data = encode(op_to_value(op))
     except ValueError:
-        return "it holds text that is not Unicode, or a number too large"
+        return "it contains invalid Unicode or a number that is too large"
     if len(data) > OP_BYTES_MAX:
-        return f"it takes {len(data)} bytes in the clock; the limit is {OP_BYTES_MAX}"
+        return f"its encoded size is {len(data)} bytes; the limit is {OP_BYTES_MAX}"
     try:
         op_untrusted(decode_value_untrusted(data, OP_BYTES_MAX))
     except BadMessage as error:
@@ -30,10 +33,10 @@ def objection(op: Op) -> str:
 
 
 def within_limits(op: Op) -> Op:
-    """Shortens an op until it fits. A result that cannot fit becomes a failure that says so.
+    """Shorten an op until it fits. A result that cannot fit is replaced by a failure that explains why.
 
-    Of a whole run with very many jobs only those are reported that did not succeed, or if they don't fit either, none.
-    A claim whose needs have so many results that naming them does not fit names none of them.
+    If the result of a whole run has too many jobs, report only the unsuccessful jobs, or none if those do not fit
+    either. If the `consumed` map of a claim does not fit, omit it.
     """
     match op:
         case Release() | Cancel():
@@ -43,32 +46,34 @@ def within_limits(op: Op) -> Op:
         case Done():
             op = replace(op, reason=shortened_reason(op.reason))
             failed = tuple(job for job in op.jobs if job.status != "success")
-            shorter = (replace(op, jobs=jobs) for jobs in (op.jobs, failed, ()))
-            kept = next((each for each in shorter if not objection(each)), None)
-            return kept or _unrecordable(op, objection(replace(op, jobs=())))
+            candidates = (replace(op, jobs=jobs) for jobs in (op.jobs, failed, ()))
+            valid_op = next((candidate for candidate in candidates if not objection(candidate)), None)
+            return valid_op or _unrecordable(op, objection(replace(op, jobs=())))
         case _:
             return op
 
 
 def shortened_reason(reason: str) -> str:
-    """Cuts a reason to the length that an op has room for."""
+    """Truncate a reason to the maximum length that an op allows."""
     return reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
 
 
-def _unrecordable(op: Done, why: str) -> Done:
+def _unrecordable(op: Done, error: str) -> Done:
     return replace(
         op,
         status="failure",
         outputs={},
         started_ms=min(max(op.started_ms, 0), MS_MAX),
         ended_ms=min(max(op.ended_ms, 0), MS_MAX),
-        reason=shortened_reason(f"the result can't be recorded: {why}"),
+        reason=shortened_reason(f"cannot record the result: {error}"),
         jobs=(),
     )
 
 
 def batches(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
-    """Groups ops into as few events as possible. An event holds at most one claim, since it names the claim."""
+    """Group ops into as few events as possible. An event has at most one claim, because its CID identifies the
+    claim.
+    """
     batch: list[Op] = []
     size = claims = 0
     for op in map(within_limits, ops):

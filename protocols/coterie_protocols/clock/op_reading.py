@@ -1,4 +1,4 @@
-"""Ops and certificates as they arrive: from maps to dataclasses, every field checked. Raises BadMessage alone."""
+"""Parsing and validation of received ops and certificates. Malformed input raises only BadMessage."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -73,119 +73,119 @@ _CERTIFICATE_KEYS: Final = frozenset({"coterie", "issuer", "invite", "roles", "l
 
 
 def certificate_untrusted(value: object) -> Certificate:
-    """The certificate that `value` holds, its signature not yet checked. Raises BadMessage."""
-    f = Fields(value, "certificate")
-    f.exactly(_CERTIFICATE_KEYS)  # what is signed is written anew from them
+    """Parse a certificate without verifying its signature. Raise BadMessage if it is malformed."""
+    fields = Fields(value, "certificate")
+    fields.exactly(_CERTIFICATE_KEYS)  # the signed message is re-encoded from these keys
     return Certificate(
-        coterie=event_cid_from_text_untrusted(f.raw("coterie")),
-        issuer=decode_peer_id_untrusted(f.raw("issuer")),
-        invite=decode_peer_id_untrusted(f.raw("invite")),
-        roles=_roles(f),
-        labels=f.texts("labels", LABELS_MAX),
-        expires_ms=f.integer("expires", 0, MS_MAX),
-        uses=f.integer("uses", 1, 1_000_000),
-        signature=f.hex("signature", 64),
+        coterie=event_cid_from_text_untrusted(fields.raw("coterie")),
+        issuer=decode_peer_id_untrusted(fields.raw("issuer")),
+        invite=decode_peer_id_untrusted(fields.raw("invite")),
+        roles=_roles(fields),
+        labels=fields.texts("labels", LABELS_MAX),
+        expires_ms=fields.integer("expires", 0, MS_MAX),
+        uses=fields.integer("uses", 1, 1_000_000),
+        signature=fields.hex("signature", 64),
     )
 
 
-def _roles(f: Fields) -> tuple[Role, ...]:
-    roles = f.texts("roles", len(ROLES))
+def _roles(fields: Fields) -> tuple[Role, ...]:
+    roles = fields.texts("roles", len(ROLES))
     if not roles or not set(roles) <= ROLES:
-        raise BadMessage(f"{f.what}: unknown role")
+        raise BadMessage(f"{fields.what}: unknown role")
     return cast(tuple[Role, ...], roles)
 
 
 def op_untrusted(value: object) -> Op:
-    """The op that a decoded map holds; an unknown kind becomes `Unknown`. Raises BadMessage."""
-    f = Fields(value, "op")
-    kind = f.text("op", 32)
-    read = _READERS.get(kind)
-    if read is None:
+    """Parse an op from a decoded map. Return `Unknown` for an unknown kind. Raise BadMessage if it is malformed."""
+    fields = Fields(value, "op")
+    kind = fields.text("op", 32)
+    parse = _READERS.get(kind)
+    if parse is None:
         return Unknown(kind)
-    f.what = kind
-    return read(f)
+    fields.what = kind
+    return parse(fields)
 
 
-def _genesis(f: Fields) -> Genesis:
-    return Genesis(f.text("name", 64), f.hex("nonce", 16), f.text_map("policy", 32, 256))
+def _genesis(fields: Fields) -> Genesis:
+    return Genesis(fields.text("name", 64), fields.hex("nonce", 16), fields.text_map("policy", 32, 256))
 
 
-def _join(f: Fields) -> Join:
+def _join(fields: Fields) -> Join:
     return Join(
-        certificate=certificate_untrusted(f.raw("certificate")),
-        proof=f.hex("proof", 64),
-        name=f.text("name", 64),
-        labels=f.texts("labels", LABELS_MAX),
-        slots=f.integer("slots", 0, 10_000),
+        certificate=certificate_untrusted(fields.raw("certificate")),
+        proof=fields.hex("proof", 64),
+        name=fields.text("name", 64),
+        labels=fields.texts("labels", LABELS_MAX),
+        slots=fields.integer("slots", 0, 10_000),
     )
 
 
-def _rules(f: Fields) -> Rules:
+def _rules(fields: Fields) -> Rules:
     return Rules(
-        version=f.integer("version", RULES_VERSION, MS_MAX),
-        void=f.items("void", VOID_MAX, event_cid_from_text_untrusted),
+        version=fields.integer("version", RULES_VERSION, MS_MAX),
+        void=fields.items("void", VOID_MAX, event_cid_from_text_untrusted),
     )
 
 
-def _remove(f: Fields) -> Remove:
-    seq, last, keep = _place(f)
-    reason = f.text("reason", REASON_CHARS_MAX) if f.has("reason") else ""
-    return Remove(decode_peer_id_untrusted(f.raw("member")), seq, last, reason, keep)
+def _remove(fields: Fields) -> Remove:
+    seq, last, keep = _place(fields)
+    reason = fields.text("reason", REASON_CHARS_MAX) if fields.has("reason") else ""
+    return Remove(decode_peer_id_untrusted(fields.raw("member")), seq, last, reason, keep)
 
 
-def _set_roles(f: Fields) -> SetRoles:
-    seq, last, keep = _place(f)
-    after = f.items("after", AFTER_MAX, event_cid_from_text_untrusted)
-    certificate = None if f.raw("certificate") is None else certificate_untrusted(f.raw("certificate"))
-    return SetRoles(decode_peer_id_untrusted(f.raw("member")), _roles(f), seq, last, after, keep, certificate)
+def _set_roles(fields: Fields) -> SetRoles:
+    seq, last, keep = _place(fields)
+    after = fields.items("after", AFTER_MAX, event_cid_from_text_untrusted)
+    certificate = None if fields.raw("certificate") is None else certificate_untrusted(fields.raw("certificate"))
+    return SetRoles(decode_peer_id_untrusted(fields.raw("member")), _roles(fields), seq, last, after, keep, certificate)
 
 
-def _place(f: Fields) -> tuple[int, Cid | None, frozenset[bytes]]:
-    """The last event of a member that is left as it was, and who stays with it."""
-    last = f.raw("last")
-    seq = f.integer("seq", 0, MS_MAX)
-    keep = f.items("keep", KEEP_MAX, lambda value: Fields({"keep": value}, f.what).hex("keep", KEPT_BYTES))
+def _place(fields: Fields) -> tuple[int, Cid | None, frozenset[bytes]]:
+    """Parse the fields `seq`, `last` and `keep`, which `remove` and `role` ops share."""
+    last = fields.raw("last")
+    seq = fields.integer("seq", 0, MS_MAX)
+    keep = fields.items("keep", KEEP_MAX, lambda value: Fields({"keep": value}, fields.what).hex("keep", KEPT_BYTES))
     return seq, None if last is None else event_cid_from_text_untrusted(last), frozenset(keep)
 
 
-def _name_heir(f: Fields) -> NameHeir:
-    return NameHeir(decode_peer_id_untrusted(f.raw("member")))
+def _name_heir(fields: Fields) -> NameHeir:
+    return NameHeir(decode_peer_id_untrusted(fields.raw("member")))
 
 
-def _recovery_key(f: Fields) -> RecoveryKey:
-    return RecoveryKey(decode_peer_id_untrusted(f.raw("invite")))
+def _recovery_key(fields: Fields) -> RecoveryKey:
+    return RecoveryKey(decode_peer_id_untrusted(fields.raw("invite")))
 
 
-def _register(f: Fields) -> Register:
-    source = f.raw("source")
+def _register(fields: Fields) -> Register:
+    source = fields.raw("source")
     return Register(
-        name=f.text("name"),
-        workflow=blob_cid_from_text_untrusted(f.raw("workflow")),
+        name=fields.text("name"),
+        workflow=blob_cid_from_text_untrusted(fields.raw("workflow")),
         source=None if source is None else blob_cid_from_text_untrusted(source),
-        events=f.texts("events", 64),
-        schedules=f.items("schedules", SCHEDULES_MAX, pair_untrusted),
-        missed=cast(Missed, f.choice("missed", MISSED)),
-        overlap=cast(Overlap, f.choice("overlap", OVERLAPS)),
+        events=fields.texts("events", 64),
+        schedules=fields.items("schedules", SCHEDULES_MAX, pair_untrusted),
+        missed=cast(Missed, fields.choice("missed", MISSED)),
+        overlap=cast(Overlap, fields.choice("overlap", OVERLAPS)),
     )
 
 
-def _note(f: Fields) -> Note:
-    texts = f.text_map("texts", NOTES_MAX, 256)
-    if any(len(key) > 256 for key in texts):
+def _note(fields: Fields) -> Note:
+    entries = fields.text_map("texts", NOTES_MAX, 256)
+    if any(len(key) > 256 for key in entries):
         raise BadMessage("note: a key is too long")
-    return Note(f.text("topic"), texts)
+    return Note(fields.text("topic"), entries)
 
 
-def _checkpoint(f: Fields) -> Checkpoint:
-    is_whole = not isinstance(f.raw("cut"), list)
+def _checkpoint(fields: Fields) -> Checkpoint:
+    is_inline = not isinstance(fields.raw("cut"), list)
     return Checkpoint(
-        cut=_cut(f) if is_whole else {},
-        parts=() if is_whole else f.items("cut", CUT_PARTS_MAX, _part_name),
-        lamport=f.integer("lamport", 1, MS_MAX),
-        time_ms=f.integer("time", 0, MS_MAX),
-        lasting=f.hex("lasting", 32),
-        runs=f.items("runs", FILES_MAX, numbered_untrusted),
-        kept=frozenset(RunId(run) for run in f.texts("kept", KEPT_RUNS_MAX)),
+        cut=_cut(fields) if is_inline else {},
+        parts=() if is_inline else fields.items("cut", CUT_PARTS_MAX, _part_name),
+        lamport=fields.integer("lamport", 1, MS_MAX),
+        time_ms=fields.integer("time", 0, MS_MAX),
+        lasting=fields.hex("lasting", 32),
+        runs=fields.items("runs", FILES_MAX, numbered_untrusted),
+        kept=frozenset(RunId(run) for run in fields.texts("kept", KEPT_RUNS_MAX)),
     )
 
 
@@ -193,124 +193,128 @@ def _part_name(value: object) -> bytes:
     return Fields({"part": value}, "cut").hex("part", 32)
 
 
-def _cut_part(f: Fields) -> CutPart:
-    return CutPart(_cut(f))
+def _cut_part(fields: Fields) -> CutPart:
+    return CutPart(_cut(fields))
 
 
-def _cut(f: Fields) -> dict[PeerId, int]:
-    cut = f.mapping("cut", CUT_MAX, lambda value: Fields({"seq": value}, f.what).integer("seq", 1, MS_MAX))
-    return {decode_peer_id_untrusted(peer): seq for peer, seq in cut.items()}
+def _cut(fields: Fields) -> dict[PeerId, int]:
+    horizon = fields.mapping(
+        "cut", CUT_MAX, lambda value: Fields({"seq": value}, fields.what).integer("seq", 1, MS_MAX)
+    )
+    return {decode_peer_id_untrusted(peer): seq for peer, seq in horizon.items()}
 
 
 def numbered_untrusted(value: object) -> tuple[str, str, int]:
-    """The number of runs of a workflow, with its repository and its file. Raises BadMessage."""
-    listed = cast(list[object], value) if isinstance(value, list) else []
-    f = Fields(dict(zip(("repository", "workflow", "runs"), listed, strict=False)), "runs")
-    return f.text("repository"), f.text("workflow"), f.integer("runs", 0, MS_MAX)
+    """Parse a (repository, workflow file, number of runs) triple. Raise BadMessage if it is malformed."""
+    items = cast(list[object], value) if isinstance(value, list) else []
+    fields = Fields(dict(zip(("repository", "workflow", "runs"), items, strict=False)), "runs")
+    return fields.text("repository"), fields.text("workflow"), fields.integer("runs", 0, MS_MAX)
 
 
-def _unregister(f: Fields) -> Unregister:
-    return Unregister(f.text("name"))
+def _unregister(fields: Fields) -> Unregister:
+    return Unregister(fields.text("name"))
 
 
-def _register_shared(f: Fields) -> Register:
-    return replace(_register(f), shared=True)
+def _register_shared(fields: Fields) -> Register:
+    return replace(_register(fields), shared=True)
 
 
-def _unregister_shared(f: Fields) -> Unregister:
-    return replace(_unregister(f), shared=True)
+def _unregister_shared(fields: Fields) -> Unregister:
+    return replace(_unregister(fields), shared=True)
 
 
-def _claim(f: Fields) -> Claim:
-    supersedes = f.raw("supersedes")
+def _claim(fields: Fields) -> Claim:
+    supersedes = fields.raw("supersedes")
     return Claim(
-        run=run_id_untrusted(f),
-        task=f.text("task"),
-        attempt=f.integer("attempt", 1, ATTEMPT_MAX),
+        run=run_id_untrusted(fields),
+        task=fields.text("task"),
+        attempt=fields.integer("attempt", 1, ATTEMPT_MAX),
         supersedes=None if supersedes is None else event_cid_from_text_untrusted(supersedes),
-        consumed=f.mapping("consumed", NEEDS_MAX, event_cid_from_text_untrusted),
+        consumed=fields.mapping("consumed", NEEDS_MAX, event_cid_from_text_untrusted),
     )
 
 
-def _release(f: Fields) -> Release:
+def _release(fields: Fields) -> Release:
     return Release(
-        run=run_id_untrusted(f),
-        task=f.text("task"),
-        attempt=f.integer("attempt", 1, ATTEMPT_MAX),
-        claim=event_cid_from_text_untrusted(f.raw("claim")),
-        reason=f.text("reason", REASON_CHARS_MAX),
-        stopped=f.raw("stopped") is True,  # older peers do not read it, and all must refuse the same events
+        run=run_id_untrusted(fields),
+        task=fields.text("task"),
+        attempt=fields.integer("attempt", 1, ATTEMPT_MAX),
+        claim=event_cid_from_text_untrusted(fields.raw("claim")),
+        reason=fields.text("reason", REASON_CHARS_MAX),
+        stopped=fields.raw("stopped") is True,  # never an error: older peers ignore this field
     )
 
 
 def _job_report(value: object) -> JobReport:
-    f = Fields(value, "job report")
+    fields = Fields(value, "job report")
     return JobReport(
-        id=f.text("id"),
-        status=cast(Status, f.choice("status", STATUSES)),
-        started_ms=f.integer("started", 0, MS_MAX),
-        ended_ms=f.integer("ended", 0, MS_MAX),
+        id=fields.text("id"),
+        status=cast(Status, fields.choice("status", STATUSES)),
+        started_ms=fields.integer("started", 0, MS_MAX),
+        ended_ms=fields.integer("ended", 0, MS_MAX),
     )
 
 
 def _artifact(value: object) -> Artifact:
-    f = Fields(value, "artifact")
-    return Artifact(f.text("name"), blob_cid_from_text_untrusted(f.raw("blob")), f.integer("size", 0, MS_MAX))
+    fields = Fields(value, "artifact")
+    return Artifact(
+        fields.text("name"), blob_cid_from_text_untrusted(fields.raw("blob")), fields.integer("size", 0, MS_MAX)
+    )
 
 
 def _cache(value: object) -> Cache:
-    f = Fields(value, "cache")
+    fields = Fields(value, "cache")
     return Cache(
-        key=f.text("key", 512),
-        version=f.text("version", 64),
-        scope=f.text("scope"),
-        blob=blob_cid_from_text_untrusted(f.raw("blob")),
-        size_bytes=f.integer("size", 0, MS_MAX),
+        key=fields.text("key", 512),
+        version=fields.text("version", 64),
+        scope=fields.text("scope"),
+        blob=blob_cid_from_text_untrusted(fields.raw("blob")),
+        size_bytes=fields.integer("size", 0, MS_MAX),
     )
 
 
-def _done(f: Fields) -> Done:
-    log = f.raw("log")
+def _done(fields: Fields) -> Done:
+    log = fields.raw("log")
     return Done(
-        run=run_id_untrusted(f),
-        task=f.text("task"),
-        attempt=f.integer("attempt", 1, ATTEMPT_MAX),
-        claim=event_cid_from_text_untrusted(f.raw("claim")),
-        status=cast(Status, f.choice("status", STATUSES)),
-        outputs=f.text_map("outputs", OUTPUTS_MAX, OUTPUT_CHARS_MAX),
+        run=run_id_untrusted(fields),
+        task=fields.text("task"),
+        attempt=fields.integer("attempt", 1, ATTEMPT_MAX),
+        claim=event_cid_from_text_untrusted(fields.raw("claim")),
+        status=cast(Status, fields.choice("status", STATUSES)),
+        outputs=fields.text_map("outputs", OUTPUTS_MAX, OUTPUT_CHARS_MAX),
         log=None if log is None else blob_cid_from_text_untrusted(log),
-        started_ms=f.integer("started", 0, MS_MAX),
-        ended_ms=f.integer("ended", 0, MS_MAX),
-        reason=f.text("reason", REASON_CHARS_MAX),
-        jobs=f.items("jobs", TASKS_MAX, _job_report),
-        artifacts=f.items("artifacts", ARTIFACTS_MAX, _artifact),
-        caches=f.items("caches", CACHES_MAX, _cache),
-        steps=blob_cid_from_text_untrusted(f.raw("steps")) if f.has("steps") else None,
+        started_ms=fields.integer("started", 0, MS_MAX),
+        ended_ms=fields.integer("ended", 0, MS_MAX),
+        reason=fields.text("reason", REASON_CHARS_MAX),
+        jobs=fields.items("jobs", TASKS_MAX, _job_report),
+        artifacts=fields.items("artifacts", ARTIFACTS_MAX, _artifact),
+        caches=fields.items("caches", CACHES_MAX, _cache),
+        steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
     )
 
 
-def _cancel(f: Fields) -> Cancel:
+def _cancel(fields: Fields) -> Cancel:
     return Cancel(
-        run=run_id_untrusted(f),
-        reason=f.text("reason", REASON_CHARS_MAX),
-        task=f.text("task") if f.has("task") else "",
-        waiting=f.has("waiting") and f.flag("waiting"),
+        run=run_id_untrusted(fields),
+        reason=fields.text("reason", REASON_CHARS_MAX),
+        task=fields.text("task") if fields.has("task") else "",
+        waiting=fields.has("waiting") and fields.flag("waiting"),
     )
 
 
-def _or_unknown(read: Callable[[Fields], Op]) -> Callable[[Fields], Op]:
-    """Makes an op `Unknown` that is not well formed, where the first release does not read such ops.
+def _or_unknown(parse: Callable[[Fields], Op]) -> Callable[[Fields], Op]:
+    """Wrap a parser so that it returns `Unknown` for a malformed op.
 
-    All peers must refuse the same events.
+    This is required for kinds that the first release does not parse, because all peers must reject the same events.
     """
 
-    def read_untrusted(f: Fields) -> Op:
+    def parse_untrusted(fields: Fields) -> Op:
         try:
-            return read(f)
+            return parse(fields)
         except BadMessage:
-            return Unknown(f.what)
+            return Unknown(fields.what)
 
-    return read_untrusted
+    return parse_untrusted
 
 
 _READERS: Final[dict[str, Callable[[Fields], Op]]] = {

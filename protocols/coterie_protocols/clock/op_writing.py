@@ -1,4 +1,4 @@
-"""Ops and certificates as they travel: from dataclasses to maps."""
+"""Conversion of ops and certificates to their wire representation."""
 
 from collections.abc import Iterable, Mapping
 
@@ -34,7 +34,7 @@ from coterie_protocols.identity import PeerId
 
 
 def certificate_body(certificate: Certificate) -> dict[str, Value]:
-    """The part of a certificate that its issuer signs, as a map."""
+    """Return the map that the issuer of a certificate signs."""
     return {
         "coterie": certificate.coterie,
         "issuer": certificate.issuer,
@@ -47,12 +47,12 @@ def certificate_body(certificate: Certificate) -> dict[str, Value]:
 
 
 def certificate_to_value(certificate: Certificate) -> dict[str, Value]:
-    """The certificate as it travels."""
+    """Return the wire representation of a certificate."""
     return {**certificate_body(certificate), "signature": certificate.signature.hex()}
 
 
 def op_to_value(op: Op) -> dict[str, Value]:
-    """The map that stands for `op` in an event."""
+    """Return the wire representation of an op."""
     match op:
         case Genesis():
             return {"op": "genesis", "name": op.name, "nonce": op.nonce.hex(), "policy": dict(op.policy)}
@@ -129,24 +129,24 @@ def op_to_value(op: Op) -> dict[str, Value]:
         case CutPart():
             return {"op": "cut", "cut": cut_to_value(op.cut)}
         case Unknown():
-            raise ValueError(f"an op of unknown kind {op.kind!r} can't be written")
+            raise ValueError(f"cannot encode an op of unknown kind {op.kind!r}")
 
 
 def _checkpoint_to_value(op: Checkpoint) -> dict[str, Value]:
     parts: list[Value] = [part.hex() for part in op.parts]
-    runs: list[Value] = [list(each) for each in op.runs]
-    kept: list[Value] = [*sorted(op.kept)]
-    known: dict[str, Value] = {"lamport": op.lamport, "time": op.time_ms, "lasting": op.lasting.hex()}
-    return {"op": "checkpoint", "cut": parts or cut_to_value(op.cut), **known, "runs": runs, "kept": kept}
+    runs: list[Value] = [list(run_count) for run_count in op.runs]
+    retained_runs: list[Value] = [*sorted(op.kept)]
+    summary: dict[str, Value] = {"lamport": op.lamport, "time": op.time_ms, "lasting": op.lasting.hex()}
+    return {"op": "checkpoint", "cut": parts or cut_to_value(op.cut), **summary, "runs": runs, "kept": retained_runs}
 
 
-def cut_to_value(cut: Mapping[PeerId, int]) -> dict[str, Value]:
-    """The numbers of a cut, as they are written."""
-    return dict(zip(cut, cut.values(), strict=True))
+def cut_to_value(horizon: Mapping[PeerId, int]) -> dict[str, Value]:
+    """Return the wire representation of a horizon."""
+    return dict(zip(horizon, horizon.values(), strict=True))
 
 
 def _place_to_value(op: Remove | SetRoles) -> dict[str, Value]:
-    keep: list[Value] = [name.hex() for name in sorted(op.keep)]
+    keep: list[Value] = [prefix.hex() for prefix in sorted(op.keep)]
     return {"seq": op.seq, "last": op.last, **({"keep": keep} if keep else {})}
 
 
@@ -163,15 +163,15 @@ def _group_to_value(group: Group) -> dict[str, Value]:
 
 
 def _tasks_to_value(tasks: Iterable[TaskSpec]) -> list[Value]:
-    """The tasks as they travel: of the cells of a matrix only what tells them from the cell before."""
+    """Return the wire representation of tasks. Each matrix combination lists only its changes from the previous one."""
     values: list[Value] = []
-    before: TaskSpec | None = None
+    previous: TaskSpec | None = None
     for task in tasks:
-        new = before is None or before.job != task.job
-        known = _fields(TaskSpec(task.job, task.job, (), ()) if new or before is None else before)
-        said = {name: value for name, value in _fields(task).items() if value != known[name]}
-        values.append({"job": task.job, **said} if new else {"id": task.id, **said})
-        before = task
+        is_new_job = previous is None or previous.job != task.job
+        defaults = _fields(TaskSpec(task.job, task.job, (), ()) if is_new_job or previous is None else previous)
+        changes = {name: value for name, value in _fields(task).items() if value != defaults[name]}
+        values.append({"job": task.job, **changes} if is_new_job else {"id": task.id, **changes})
+        previous = task
     return values
 
 
@@ -219,14 +219,18 @@ def _rerun_to_value(rerun: Rerun) -> dict[str, Value]:
 
 
 def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
-    """Each action once: the clock keeps them for ever."""
-    places = {"repository": facts.repository, "ref": facts.ref, "workflow": facts.workflow}
-    value: dict[str, Value] = {key: text for key, text in places.items() if text}
+    """Return the wire representation of run facts. Each action is listed once, to save space in the clock."""
+    origin = {"repository": facts.repository, "ref": facts.ref, "workflow": facts.workflow}
+    value: dict[str, Value] = {key: text for key, text in origin.items() if text}
     if facts.actions is not None:
-        actions = sorted({action for used in facts.actions.values() for action in used})
-        at = {action: place for place, action in enumerate(actions)}
+        actions = sorted({action for job_actions in facts.actions.values() for action in job_actions})
+        indexes = {action: index for index, action in enumerate(actions)}
         value["actions"] = list(actions)
-        value["jobs"] = {job: [at[action] for action in used] for job, used in facts.actions.items() if used}
+        value["jobs"] = {
+            job: [indexes[action] for action in job_actions]
+            for job, job_actions in facts.actions.items()
+            if job_actions
+        }
     if facts.tags:
         value["tags"] = {job: list(tags) for job, tags in facts.tags.items()}
     return value
@@ -234,11 +238,14 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
 
 def _done_to_value(op: Done) -> dict[str, Value]:
     jobs: list[Value] = [
-        {"id": j.id, "status": j.status, "started": j.started_ms, "ended": j.ended_ms} for j in op.jobs
+        {"id": job.id, "status": job.status, "started": job.started_ms, "ended": job.ended_ms} for job in op.jobs
     ]
-    artifacts: list[Value] = [{"name": a.name, "blob": a.blob, "size": a.size_bytes} for a in op.artifacts]
+    artifacts: list[Value] = [
+        {"name": artifact.name, "blob": artifact.blob, "size": artifact.size_bytes} for artifact in op.artifacts
+    ]
     caches: list[Value] = [
-        {"key": c.key, "version": c.version, "scope": c.scope, "blob": c.blob, "size": c.size_bytes} for c in op.caches
+        {"key": cache.key, "version": cache.version, "scope": cache.scope, "blob": cache.blob, "size": cache.size_bytes}
+        for cache in op.caches
     ]
     return {
         **_attempt_to_value("done", op),

@@ -1,6 +1,6 @@
-"""The ops that an event can carry: all facts that a coterie can know.
+"""The ops that an event can contain. All replicated state is derived from them.
 
-The op that asks for a run has a file of its own, but all ops are imported from here.
+`Submit` and its related types are defined in `submission`, and re-exported here.
 """
 
 from collections.abc import Mapping
@@ -60,7 +60,7 @@ KEPT_RUNS_MAX = 256
 
 @dataclass(frozen=True, slots=True)
 class Genesis:
-    """Founds a coterie; its author becomes admin, and its CID the coterie's id."""
+    """The op that creates a coterie. Its author becomes an admin, and the CID of its event is the coterie id."""
 
     name: str
     nonce: bytes
@@ -69,7 +69,7 @@ class Genesis:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """An admin's word that who holds the key `invite` may join. `expires_ms` is Unix milliseconds."""
+    """An admin's signed permission for the holder of the key `invite` to join. `expires_ms` is in Unix milliseconds."""
 
     coterie: Cid
     issuer: PeerId
@@ -83,7 +83,7 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """The author enters with a certificate; `proof` is the invite key's signature over the author's id."""
+    """The op by which its author joins. `proof` is the invitation key's signature of the author's peer id."""
 
     certificate: Certificate
     proof: bytes
@@ -94,9 +94,9 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """An admin's word that events after this one are judged by later rules than those of the first release.
+    """An admin's declaration that later events are evaluated under a newer version of the authorization rules.
 
-    `void` names the entries that the old rule left out when this was written: they stay out.
+    `invalidated_entries` lists the entries that the old rules excluded when the op was written. They stay excluded.
     """
 
     version: int = RULES_VERSION
@@ -105,10 +105,10 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """The author removes a member, maybe itself. Of the member's own log only what leads to `last` counts.
+    """The removal of a member, possibly the author. The member's events stay effective only up to `last`.
 
-    `last` is the event of that member with the number `seq`; None where nothing counts. `keep` has the names
-    (`kept_name`) of the entries of those that came by the member's invitations and stay.
+    `last` is the member's event with the sequence number `seq`, or None if no event stays effective. `retained_entries`
+    has the hash prefixes (`get_entry_prefix`) of the entries that used the member's invitations and remain valid.
     """
 
     member: PeerId
@@ -120,10 +120,10 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class SetRoles:
-    """An admin gives a member other roles, for all that the member writes after `last`; `keep` as in `Remove`.
+    """An admin's change of a member's roles, which applies to the member's events after `last`.
 
-    `after` names the earlier events of this kind that it takes the place of. `certificate` is for the key with which a
-    new admin invites others (`replica/inviting_key.py`).
+    `supersedes` lists the events of earlier role changes that this one replaces. For `retained_entries`, see `Remove`.
+    `certificate` admits the secondary key with which a newly promoted admin signs invitations.
     """
 
     member: PeerId
@@ -137,23 +137,23 @@ class SetRoles:
 
 @dataclass(frozen=True, slots=True)
 class NameHeir:
-    """An admin names the member that comes right behind it among the admins."""
+    """An admin's choice of the member that ranks directly after it."""
 
     member: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryKey:
-    """An admin's word that who joins by its invitation for the key `invite` comes right before it among the admins."""
+    """An admin's declaration that a peer that joins with its invitation key `invite` ranks directly before it."""
 
     invite: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The author runs attempt `attempt` of a task. From attempt 2 on, `supersedes` names the claim it follows.
+    """The author's claim on one attempt at a task. From attempt 2 on, `supersedes` identifies the previous claim.
 
-    `consumed` pins, for every needed task, the event of the `done` whose outputs this attempt reads.
+    `consumed` maps each dependency to the event of the `done` whose outputs this attempt reads.
     """
 
     run: RunId
@@ -165,9 +165,9 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The author gives its claim up, so that the next attempt may be claimed at once.
+    """The author's release of its claim, which allows the next attempt to be claimed immediately.
 
-    `stopped`: its daemon was killed while it ran the task (`task_results`).
+    `stopped` means that the author's daemon was killed while executing the task (see `task_results`).
     """
 
     run: RunId
@@ -180,7 +180,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class JobReport:
-    """The end of one job in a run with placement `run`. Times are Unix milliseconds."""
+    """The result of one job in a run with the placement `run`. Times are in Unix milliseconds."""
 
     id: str
     status: Status
@@ -190,9 +190,9 @@ class JobReport:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """The result of one attempt; `claim` is the fencing token. Times are Unix milliseconds.
+    """The result of one attempt. `claim` is the fencing token. Times are in Unix milliseconds.
 
-    `steps` is a blob that tells of each step what it came to (`step_records.py`).
+    `steps` is a blob with the result of each step (see `step_records`).
     """
 
     run: RunId
@@ -213,9 +213,9 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Cancels a run, or with `task` that task alone.
+    """The cancellation of a run or, if `task` is set, of that task only.
 
-    `waiting`: it counts only while nothing of it has begun.
+    If `waiting` is set, the cancellation applies only as long as its target has not started.
     """
 
     run: RunId
@@ -232,12 +232,13 @@ OVERLAPS: Final[frozenset[str]] = frozenset({"allow", "skip", "cancel"})
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """Registers a workflow, which then starts by itself. A newer one of the same `name` replaces it.
+    """The registration of a workflow, which is then started automatically. A newer one with the same `name` wins.
 
-    `workflow` is a blob with all that a run of it needs (`workflow/registration.py`), `source` its source tree.
-    `schedules` are (cron, time zone) pairs. `missed` says what becomes of times at which no peer was up, `overlap`
-    what happens while the last scheduled run still goes on. A `shared` one is looked after by one member at a time: any
-    other that may submit replaces it, and only its author starts it.
+    `workflow` is a blob with everything that a run needs (see `workflow.registration`), and `source` is the source
+    tree. `schedules` has (cron expression, time zone) pairs. `missed` determines how scheduled times are handled that
+    passed while no peer was running, and `overlap` what happens if the previous scheduled run is still in progress. A
+    `shared` workflow is managed by one member at a time: only the author of the op starts it, and any member with the
+    role `submit` may replace the registration.
     """
 
     name: str
@@ -252,7 +253,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Unregister:
-    """Removes the registration of a workflow."""
+    """The removal of a workflow's registration."""
 
     name: str
     shared: bool = False
@@ -260,7 +261,7 @@ class Unregister:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Texts by their keys, for whoever goes on with this work (`scheduling/notes.py`). Empty ones are gone."""
+    """Replicated key-value entries under a topic (see `scheduling.notes`). An empty value deletes its key."""
 
     topic: str
     texts: Mapping[str, str]
@@ -268,12 +269,13 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """An admin's word that all may forget what lies below a cut: of each author the events up to a number.
+    """An admin's permission for all peers to prune the events below a horizon, which has a `seq` for each author.
 
-    `lamport` is the greatest Lamport time below it, `time_ms` when all of that was known at the latest. `runs` has the
-    number of runs below by the file of their workflow, its repository first. `kept` are runs that stay all the same.
-    `lasting` is the sum of the hashes of the events below about members and registered workflows, 32 bytes. Where the
-    cut has no room in one event, `parts` names the `CutPart`s that hold it.
+    `lamport` is the greatest Lamport time below the horizon, and `time_ms` is the time by which the admin had received
+    all of those events. `run_counts` has the number of runs below the horizon by repository and workflow file.
+    `retained_runs` are exempt from pruning. `permanent_fingerprint` is the 32-byte sum of the hashes of the events
+    below the horizon that affect membership or registered workflows. If the horizon does not fit into one event,
+    `parts` has the hashes of the `HorizonPart` ops that contain it.
     """
 
     cut: Mapping[PeerId, int]
@@ -287,25 +289,28 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class CutPart:
-    """A part of the cut of a checkpoint that follows."""
+    """One part of the horizon of a later checkpoint."""
 
     cut: Mapping[PeerId, int]
 
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """An op of a later version: kept, passed on, without effect here."""
+    """An op from a newer release. It is stored and forwarded, but has no effect on this peer."""
 
     kind: str
 
 
 def kept_name(entry: Cid) -> bytes:
-    """The name of an entry in `keep`: hundreds of them must fit into an event. Nobody can make two that look alike."""
+    """Return the hash prefix that identifies an entry in `retained_entries`.
+
+    It is short enough for hundreds to fit into an event, and long enough to make collisions infeasible.
+    """
     return event_digest(entry)[:KEPT_BYTES]
 
 
 Act = Remove | SetRoles | NameHeir
-"""What admins say about members."""
+"""The ops by which admins manage members."""
 Op = (
     Genesis
     | Join
@@ -330,15 +335,15 @@ Op = (
 
 
 def blobs_of(op: Op) -> tuple[Cid, ...]:
-    """The blobs that an op names, beside its caches."""
-    named: tuple[Cid | None, ...] = ()
+    """Return the blobs that an op refers to, excluding caches."""
+    blobs: tuple[Cid | None, ...] = ()
     match op:
         case Submit():
-            named = (op.plan, op.source)
+            blobs = (op.plan, op.source)
         case Register():
-            named = (op.workflow, op.source)
+            blobs = (op.workflow, op.source)
         case Done():
-            named = (op.log, op.steps, *(artifact.blob for artifact in op.artifacts if artifact.size_bytes))
+            blobs = (op.log, op.steps, *(artifact.blob for artifact in op.artifacts if artifact.size_bytes))
         case _:
             pass
-    return tuple(blob for blob in named if blob is not None)
+    return tuple(blob for blob in blobs if blob is not None)

@@ -1,4 +1,4 @@
-"""The events that wait for their parents, within bounds. What finds no room comes back by sync."""
+"""A bounded pool of events that are waiting for their predecessors. Sync redelivers events that do not fit."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -13,13 +13,13 @@ PENDING_PER_AUTHOR_MAX: Final = 1000
 
 
 class Pending:
-    """The waiting events, and what each of them waits for."""
+    """The pending events, and the predecessors that each of them lacks."""
 
     def __init__(self) -> None:
         self._events: dict[Cid, Event] = {}
         self._lacking: dict[Cid, Sequence[Cid]] = {}
         self._by_author = Counter[PeerId]()
-        self._waiting: dict[Cid, list[Cid]] = {}  # a missing event -> those that wait for it
+        self._waiting: dict[Cid, list[Cid]] = {}  # missing event -> events that wait for it
 
     def __len__(self) -> int:
         return len(self._events)
@@ -28,44 +28,47 @@ class Pending:
         return cid in self._events
 
     def missing(self) -> tuple[Cid, ...]:
-        """The events that others wait for, and that do not wait themselves."""
+        """Return the CIDs of the events that pending events wait for and that are not pending themselves."""
         return tuple(cid for cid in self._waiting if cid not in self._events)
 
-    def add(self, event: Event, lacking: Sequence[Cid]) -> None:
-        """Keeps `event` until all of `lacking` have come, if there is room."""
+    def add(self, event: Event, missing: Sequence[Cid]) -> None:
+        """Hold `event` until all events in `missing` have arrived. Do nothing if the pool is full."""
         author = event.header.author
         if len(self._events) >= PENDING_MAX or self._by_author[author] >= PENDING_PER_AUTHOR_MAX:
             return
         self._events[event.cid] = event
-        self._lacking[event.cid] = lacking
+        self._lacking[event.cid] = missing
         self._by_author[author] += 1
-        for cid in lacking:
+        for cid in missing:
             self._waiting.setdefault(cid, []).append(event.cid)
 
     def remove(self, event: Event) -> None:
-        """`event` waits no longer."""
+        """Remove `event` from the pool."""
         del self._events[event.cid], self._lacking[event.cid]
         self._by_author[event.header.author] -= 1
 
-    def waiting_for(self, arrived: Cid) -> Iterator[Event]:
-        """The events that waited for `arrived`. They may lack others, and stay until they are removed."""
-        for cid in self._waiting.pop(arrived, ()):
+    def waiting_for(self, predecessor: Cid) -> Iterator[Event]:
+        """Yield the events that were waiting for `predecessor`.
+
+        They may still lack other predecessors, and stay in the pool until `remove` is called.
+        """
+        for cid in self._waiting.pop(predecessor, ()):
             if event := self._events.get(cid):
                 yield event
 
-    def drop(self, is_forgotten: Callable[[Header], bool]) -> None:
-        """Drops events that are forgotten before they found their place."""
-        for event in [event for event in self._events.values() if is_forgotten(event.header)]:
+    def drop(self, is_pruned: Callable[[Header], bool]) -> None:
+        """Drop the events that were pruned while they were pending."""
+        for event in [event for event in self._events.values() if is_pruned(event.header)]:
             self.remove(event)
 
-    def drop_descendants(self, worthless: Cid) -> None:
-        """Drops all that waits for an event that can never be inserted: it makes room."""
-        queue = [worthless]
+    def drop_descendants(self, rejected: Cid) -> None:
+        """Drop all events that depend on a rejected event, because they can never be inserted."""
+        queue = [rejected]
         while queue:
             for event in self.waiting_for(queue.pop()):
                 queue.append(event.cid)
-                for other in self._lacking[event.cid]:
-                    waiting = [each for each in self._waiting.pop(other, ()) if each != event.cid]
-                    if waiting:
-                        self._waiting[other] = waiting
+                for predecessor in self._lacking[event.cid]:
+                    dependents = [cid for cid in self._waiting.pop(predecessor, ()) if cid != event.cid]
+                    if dependents:
+                        self._waiting[predecessor] = dependents
                 self.remove(event)

@@ -1,4 +1,4 @@
-"""The op that asks for a run, and what it says of the run's tasks."""
+"""The `submit` and `expand` ops, and the task descriptions that they contain."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -12,10 +12,10 @@ CARES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A concurrency group, its name in lower case: of all runs and tasks that name it, one at a time goes on.
+    """A concurrency group. Only one of the runs and tasks in the group proceeds at a time. `name` is lowercase.
 
-    Of those that wait `pending_max` stay, the newest; the others are cancelled. With `cancel_in_progress` the newest
-    also cancels the one that goes on.
+    The newest `pending_max` participants may wait, and older waiting ones are cancelled. With `cancel_in_progress`, the
+    newest participant also cancels the one that is in progress.
     """
 
     name: str
@@ -25,13 +25,13 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class TaskSpec:
-    """A task that a peer can claim: one job, or a whole run.
+    """The description of a task that a peer can claim: one job or a whole run.
 
-    `job` is the job's key in the file (several tasks of one matrix share it); `needs` are keys of jobs of the same
-    run, each of which stands for all its tasks, or ids of single tasks; `conditional` tells that the job has an `if`
-    of its own, so that somebody must evaluate it. With `fail_fast` a failed task of the same job cancels this one;
-    `max_parallel` 0 means without limit. A `deferred` task runs no steps: who claims it makes the job's cells, and its
-    place is taken by what the `Expand` of that claim names.
+    `job` is the job's key in the workflow file, which all tasks of a matrix share. Each item in `needs` is either a job
+    key, which refers to all tasks of that job, or a task id. `conditional` means that the job has an `if`, which a peer
+    must evaluate. With `fail_fast`, the failure of another task of the same job cancels this one. A `max_parallel` of 0
+    means no limit. A `deferred` task runs no steps: its holder evaluates the job's matrix, and the tasks in the
+    resulting `Expand` op replace it.
     """
 
     id: str
@@ -48,7 +48,10 @@ class TaskSpec:
 
 @dataclass(frozen=True, slots=True)
 class Occasion:
-    """The reason why a registered workflow was started, as in `schedule/0 5 * * */1766466000000`: one run counts."""
+    """The trigger of a run of a registered workflow, such as `schedule/0 5 * * */1766466000000`.
+
+    Only one run is executed for each trigger key.
+    """
 
     workflow: str
     key: str
@@ -56,10 +59,10 @@ class Occasion:
 
 @dataclass(frozen=True, slots=True)
 class Rerun:
-    """The submission repeats the run `run`, as the `attempt`-th try of the first of them.
+    """A reference to the run that a submission repeats. `attempt` counts from the first run of the series.
 
-    With `failed` only what did not succeed runs again, with `job` (a job's key or a task's id) only that, each with all
-    that depends on it. The other tasks keep their results (`reruns`).
+    With `failed`, only unsuccessful tasks are executed again. With `job` (a job key or a task id), only that job is. In
+    both cases their dependents are included. All other tasks keep their results (see `reruns`).
     """
 
     run: RunId
@@ -70,11 +73,11 @@ class Rerun:
 
 @dataclass(frozen=True, slots=True)
 class RunFacts:
-    """The subject of a run, by its submitter's word, for policies of machines (`policy.py`). Empty texts are not known.
+    """The submitter's description of a run, which machines check against their policies (see `policy`).
 
-    `actions` has those of other repositories by the job that uses them, a task's `job`; None where they are too many.
-    `tags` has those of the workflow (`workflow/tags.py`) by the job that they stand in, "" being for all. `workflow` is
-    the path of its file.
+    An empty string means unknown. `actions` maps each job key to the actions from other repositories that the job uses,
+    and is None if there are too many. `tags` maps each job key to its tags (see `workflow.tags`), with "" as the key
+    for tags that apply to all jobs. `workflow` is the path of the workflow file.
     """
 
     repository: str = ""
@@ -86,7 +89,9 @@ class RunFacts:
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Asks for one run. `plan` and `source` are blobs; `priority` is 1.0 (critical) to 6.0 and more."""
+    """The submission of a run. `plan` and `source` are blobs. `priority` ranges from 1.0 (critical) to 6.0 and
+    above.
+    """
 
     workflow: str
     event: str
@@ -106,7 +111,10 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Expand:
-    """The cells of a deferred task, as the holder of `claim` evaluated them. It counts if that claim's `done` does."""
+    """The matrix combinations of a deferred task, as evaluated by the holder of `claim`.
+
+    The op takes effect only if the `done` for that claim is the task's result.
+    """
 
     run: RunId
     task: str
