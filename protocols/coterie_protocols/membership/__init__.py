@@ -1,1 +1,1 @@
-"""Decides who is a member, with which rights, and lets newcomers in by invitation. Knows no connections."""
+"""Membership, roles and invitations. This package is independent of network connections."""

@@ -1,8 +1,8 @@
-"""Decides which acts of admins count, where admins remove and demote each other.
+"""Conflict resolution for admin ops, such as two admins removing or demoting each other.
 
-Goes through the admins by seniority. Whatever a senior one said of a junior one is known before the junior one's own
-acts are looked at: so what somebody writes that is no admin any more changes nothing, however it dates that. Nobody
-changes anything about an admin that comes before it. All others are open to each admin.
+Admins are evaluated in order of rank. All ops of higher-ranking admins about a peer are applied before that peer's own
+ops are considered. Anything that a former admin writes therefore has no effect, whatever timestamps it uses. An admin
+can change any peer except the admins that outrank it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,41 +23,42 @@ Ending = Said[Remove | SetRoles]
 def standings(
     entries: Mapping[PeerId, Sequence[Entry]],
     owners: Mapping[PeerId, PeerId],
-    acts: Sequence[tuple[Header, Act]],
+    admin_ops: Sequence[tuple[Header, Act]],
     logs: Logs,
     recovery: Sequence[tuple[Header, RecoveryKey]] = (),
 ) -> Standings:
-    """The standings that differ from what the invitations say. `acts` and `recovery` come by (Lamport, CID).
+    """Return the role history of each peer whose roles differ from those granted by its invitations.
 
-    `owners` has the second keys of members, which have no standing of their own.
+    `admin_ops` and `recovery` must be sorted by (Lamport time, CID). `owners` maps secondary keys, which have no role
+    history, to their members.
     """
-    if not acts:
+    if not admin_ops:
         return {}
-    found = _Admins(entries, owners, acts, logs, recovery).all()
-    if not any("admin" in each.now() for each in found.values()):
-        left = [(_leave(each), peer) for peer, each in found.items() if _only_left(peer, each)]
-        found = _Admins(entries, owners, acts, logs, recovery, stays=max(left)[1]).all()
-    return {peer: each for peer, each in found.items() if not each.is_plain}
+    histories = _Admins(entries, owners, admin_ops, logs, recovery).all()
+    if not any("admin" in history.now() for history in histories.values()):
+        departures = [(_leave(history), peer) for peer, history in histories.items() if _only_left(peer, history)]
+        histories = _Admins(entries, owners, admin_ops, logs, recovery, stays=max(departures)[1]).all()
+    return {peer: history for peer, history in histories.items() if not history.is_plain}
 
 
-def _only_left(peer: PeerId, standing: Standing) -> bool:
-    """Is it no admin any more by its own word alone?"""
-    return "admin" in standing.if_it_stayed() and all(each.header.author == peer for each in standing.removals)
+def _only_left(peer: PeerId, history: Standing) -> bool:
+    """Return whether the peer would still be an admin if it had not removed itself."""
+    return "admin" in history.if_it_stayed() and all(action.header.author == peer for action in history.removals)
 
 
-def _leave(standing: Standing) -> tuple[int, str]:
-    assert standing.end is not None, "it left"
-    return standing.end.header.lamport, standing.end.header.cid
+def _leave(history: Standing) -> tuple[int, str]:
+    assert history.end is not None, "the peer has left"
+    return history.end.header.lamport, history.end.header.cid
 
 
 class _Admins:
-    """Goes through the admins once. `stays` cannot leave, since nobody would remain."""
+    """A single evaluation of all admins. Self-removals of `last_admin` are ignored, so that an admin remains."""
 
     def __init__(
         self,
         entries: Mapping[PeerId, Sequence[Entry]],
         owners: Mapping[PeerId, PeerId],
-        acts: Sequence[tuple[Header, Act]],
+        admin_ops: Sequence[tuple[Header, Act]],
         logs: Logs,
         recovery: Sequence[tuple[Header, RecoveryKey]],
         stays: PeerId | None = None,
@@ -74,68 +75,73 @@ class _Admins:
         self._late: dict[PeerId, Ending] = {}
         self._passed = set[PeerId]()
         self._recovered = Recovered(entries, owners, recovery, logs)
-        for header, op in acts:
+        for header, op in admin_ops:
             self._acts.setdefault(header.author, []).append((header, op))
 
     def all(self) -> Standings:
-        """The standing of everybody."""
+        """Return the role history of every peer."""
         for peer in self._order:
             self._take_turn(peer)
         return {peer: self._admins.get(peer) or self._standing(peer) for peer in self._order}
 
     def _take_turn(self, peer: PeerId) -> None:
-        """Hears a peer, before it those that came by its recovery keys, and after each of them its heir."""
-        waiting, begun = [peer], set[PeerId]()
-        while waiting:
-            following = waiting[-1]
-            if following in self._order and following not in self._passed and following not in begun:
-                begun.add(following)
-                waiting += reversed(self._recovered.of(following, self._standing))
+        """Evaluate the peers that joined with `peer`'s recovery keys, then `peer`, each followed by its successor."""
+        stack, expanded = [peer], set[PeerId]()
+        while stack:
+            current = stack[-1]
+            if current in self._order and current not in self._passed and current not in expanded:
+                expanded.add(current)
+                stack += reversed(self._recovered.of(current, self._standing))
                 continue
-            waiting.pop()
-            if following in self._order and following not in self._passed:
-                self._passed.add(following)
-                if heir := self._hear(following):
-                    waiting.append(heir)
+            stack.pop()
+            if current in self._order and current not in self._passed:
+                self._passed.add(current)
+                if successor := self._hear(current):
+                    stack.append(successor)
 
     def _hear(self, peer: PeerId) -> PeerId | None:
-        """Takes in what a peer said as an admin; returns the one that comes right behind it."""
-        standing = self._standing(peer)
-        if standing.late:
-            self._late[peer] = standing.late
-        if not standing.was_admin:
+        """Apply the ops that a peer wrote as an admin, and return its successor, if any."""
+        history = self._standing(peer)
+        if history.late:
+            self._late[peer] = history.late
+        if not history.was_admin:
             return None
-        heir, standing = None, replace(standing, leads=True)
-        self._admins[peer] = standing
-        self._ends[peer] = _ends_in(standing)  # nobody that comes later can add to them
+        successor, history = None, replace(history, leads=True)
+        self._admins[peer] = history
+        self._ends[peer] = _ends_in(history)  # final: peers evaluated later cannot add revocations
         for header, op in self._acts.get(peer, ()):
-            if "admin" not in standing.at(header):
+            if "admin" not in history.at(header):
                 continue
             if isinstance(op, NameHeir):
-                heir = op.member
+                successor = op.member
             elif op.member not in self._admins and self._is_sound(header, op):
                 self._about.setdefault(op.member, []).append(Said(header, op))
-        return heir
+        return successor
 
     def _is_sound(self, header: Header, op: Remove | SetRoles) -> bool:
         last = last_before(header, op)
         return last is None or self._logs.is_tip_of(last, op.member)
 
     def _standing(self, peer: PeerId) -> Standing:
-        """The standing by all that was said so far."""
+        """Return the peer's role history according to the ops applied so far."""
         entries = self._entries[peer]
-        objections = [self._objection(entry) for entry in entries]
-        good = [entry for entry, why in zip(entries, objections, strict=True) if why is None]
-        return self._said_of(peer, _roles_by(good or entries), None if good else objections[0])
+        revocations = [self._objection(entry) for entry in entries]
+        valid_entries = [entry for entry, revocation in zip(entries, revocations, strict=True) if revocation is None]
+        return self._said_of(peer, _roles_by(valid_entries or entries), None if valid_entries else revocations[0])
 
-    def _said_of(self, peer: PeerId, invited: frozenset[Role] = NOTHING, late: Ending | None = None) -> Standing:
-        """The standing of a peer with such invitations. Its own leave counts unless others removed it before."""
-        said = self._about.get(peer, ())
-        removals = tuple(Said(each.header, each.op) for each in said if isinstance(each.op, Remove))
-        changes = tuple(Said(each.header, each.op) for each in said if isinstance(each.op, SetRoles))
-        standing = Standing(invited, removals, changes, self._logs, late)
-        leaves = [each for each in self._leaves(peer) if standing.counts(each.header)]
-        return replace(standing, removals=(*removals, *leaves)) if leaves else standing
+    def _said_of(
+        self, peer: PeerId, invited_roles: frozenset[Role] = NOTHING, revoked_by: Ending | None = None
+    ) -> Standing:
+        """Return the role history of a peer whose invitations grant `invited_roles`.
+
+        A self-removal is included unless another admin had already removed the peer.
+        """
+        actions = self._about.get(peer, ())
+        removals = tuple(Said(action.header, action.op) for action in actions if isinstance(action.op, Remove))
+        changes = tuple(Said(action.header, action.op) for action in actions if isinstance(action.op, SetRoles))
+        history = Standing(invited_roles, removals, changes, self._logs, revoked_by)
+        self_removals = [action for action in self._leaves(peer) if history.counts(action.header)]
+        return replace(history, removals=(*removals, *self_removals)) if self_removals else history
 
     def _leaves(self, peer: PeerId) -> Iterator[Said[Remove]]:
         for header, op in self._acts.get(peer, ()) if peer != self._stays else ():
@@ -143,16 +149,20 @@ class _Admins:
                 yield Said(header, op)
 
     def _objection(self, entry: Entry) -> Ending | None:
-        """The reason why the invitation of an entry does not count: it had ended, or was by nobody who may invite.
+        """Return the op that invalidates an entry, or None if the entry is valid.
 
-        Asks the same of those that led to the issuer, as far as these had no turn yet: an heir may come before them.
+        An entry is invalid if its invitation was revoked or its issuer may not invite. If the issuer has not been
+        evaluated yet, which can happen for a successor, check the chain of entries that leads to the issuer in the same
+        way.
         """
         header, op = entry
         while not isinstance(op, Genesis):
             issuer = self._owners.get(op.certificate.issuer, op.certificate.issuer)
-            for end in self._ends_of(issuer):
-                if kept_name(header.cid) not in end.op.keep and not self._recovered.outlasts(op, issuer, end.header):
-                    return end
+            for revocation in self._ends_of(issuer):
+                if kept_name(header.cid) not in revocation.op.keep and not self._recovered.outlasts(
+                    op, issuer, revocation.header
+                ):
+                    return revocation
             if issuer in self._admins:
                 return None
             if issuer in self._passed or (issuer != op.certificate.issuer and not self._is_promoted(issuer)):
@@ -161,18 +171,20 @@ class _Admins:
         return None
 
     def _is_promoted(self, peer: PeerId) -> bool:
-        """Did an admin that comes before a peer make it one?"""
-        return any(isinstance(each.op, SetRoles) and "admin" in each.op.roles for each in self._about.get(peer, ()))
+        """Return whether a higher-ranking admin has promoted the peer to admin."""
+        return any(
+            isinstance(action.op, SetRoles) and "admin" in action.op.roles for action in self._about.get(peer, ())
+        )
 
     def _ends_of(self, issuer: PeerId) -> list[Ending]:
-        """The ends of an admin's invitations, as far as they are known by now."""
-        known = self._ends.get(issuer)
-        return _ends_in(self._said_of(issuer)) if known is None else known
+        """Return the ops known so far that revoke an admin's invitations."""
+        revocations = self._ends.get(issuer)
+        return _ends_in(self._said_of(issuer)) if revocations is None else revocations
 
 
-def _ends_in(standing: Standing) -> list[Ending]:
-    """The removals of an admin, and the last words that left it no admin."""
-    return [*standing.removals, *(each for each in last_words(standing.changes) if "admin" not in each.op.roles)]
+def _ends_in(history: Standing) -> list[Ending]:
+    """Return the removals of an admin, and the role changes that demote it and have not been superseded."""
+    return [*history.removals, *(action for action in last_words(history.changes) if "admin" not in action.op.roles)]
 
 
 def _roles_by(entries: Sequence[Entry]) -> frozenset[Role]:

@@ -1,6 +1,7 @@
-"""Resolves who is a member, and what each may do and might do earlier, from entries, `rules` and acts of admins alone.
+"""Resolution of membership and of current and past roles, using only entries, `rules` ops and admin ops.
 
-That comes before all other ops. It is worked out anew from all of these at each new one, never step by step.
+Authority is resolved before any other op is evaluated. It is recomputed from scratch whenever one of these ops arrives,
+never updated incrementally.
 """
 
 from collections.abc import Iterable, Mapping
@@ -26,13 +27,13 @@ from coterie_protocols.membership.entries import rules_after as rules_after
 from coterie_protocols.membership.seniority import second_keys
 from coterie_protocols.membership.standing import Logs, Standing, UnforkedLogs
 
-LATE: Final = "the invitation by which it came had ended"
+LATE: Final = "its invitation had been revoked"
 NOBODY_ELSE: Final[Standings] = {}
 
 
 @dataclass(frozen=True, slots=True)
 class FormerMember:
-    """A peer that is no member any more: by whose word, in which event, and when by that author's clock."""
+    """A peer that was removed by the peer `by` in `event`. `time_ms` is according to the wall clock of `by`."""
 
     member: Member
     by: PeerId
@@ -42,11 +43,11 @@ class FormerMember:
 
 
 class Authority:
-    """The members, what each may do and might do earlier, and from when on the rules of version 2 hold.
+    """The members, their current and past roles, and the point from which version 2 of the rules applies.
 
-    `rules_from` is the least `lamport` of the `rules` ops that count, None where there is none. `former` are the peers
-    that were removed, or left, `latecomers` those of them that came by an invitation which had ended, and that no admin
-    has removed by name yet.
+    `rules_from` is the least `lamport` of the effective `rules` ops, or None if there is none. `former` has the peers
+    that were removed or have left. `revoked_joins` has those among them that were admitted by a revoked invitation and
+    that no admin has explicitly removed yet.
     """
 
     __slots__ = ("_owners", "_recovery_keys", "_standings", "former", "latecomers", "members", "rules_from")
@@ -56,70 +57,70 @@ class Authority:
         members: Mapping[PeerId, Member],
         rules_from: int | None = None,
         former: Mapping[PeerId, FormerMember] | None = None,
-        standings: Standings = NOBODY_ELSE,
+        role_histories: Standings = NOBODY_ELSE,
         owners: Mapping[PeerId, PeerId] | None = None,
         recovery_keys: frozenset[PeerId] = frozenset(),
     ) -> None:
         self.members = members
         self.rules_from = rules_from
         self.former = former or {}
-        self._standings = standings
+        self._standings = role_histories
         self._owners = owners or {}
         self._recovery_keys = recovery_keys
         self.latecomers = frozenset(
-            peer for peer, each in standings.items() if each.late and not each.is_removed_by_others
+            peer for peer, history in role_histories.items() if history.late and not history.is_removed_by_others
         )
 
     def under_rules(self, event: Header) -> bool:
-        """Is the event judged by the rules of version 2? What is older keeps the meaning that it had."""
+        """Return whether the event is evaluated under version 2 of the rules. Older events keep their meaning."""
         return self.rules_from is not None and event.lamport > self.rules_from
 
     def may(self, peer: PeerId, role: Role) -> bool:
-        """Has the peer the role now?"""
+        """Return whether the peer currently has the role."""
         member = self.members.get(peer)
         return member is not None and role in member.roles
 
     def allows(self, event: Header, role: Role) -> bool:
-        """Had the author of an event the role when it wrote that? Decides which ops count."""
-        standing = self._standings.get(event.author)
-        return self.may(event.author, role) if standing is None else role in standing.at(event)
+        """Return whether the author had the role when it wrote the event. This determines which ops are effective."""
+        history = self._standings.get(event.author)
+        return self.may(event.author, role) if history is None else role in history.at(event)
 
     def ever(self, peer: PeerId) -> Member | None:
-        """The peer as a member, be it a former one."""
+        """Return the member record of a current or former member, or None."""
         if peer in self.former:
             return self.former[peer].member
         return self.members.get(peer)
 
     def changes_of(self, peer: PeerId) -> tuple[Cid, ...]:
-        """The events that gave a member other roles, and count."""
-        standing = self._standings.get(peer)
-        return () if standing is None else tuple(each.header.cid for each in standing.changes)
+        """Return the CIDs of the events that contain effective role changes for the peer."""
+        history = self._standings.get(peer)
+        return () if history is None else tuple(change.header.cid for change in history.changes)
 
     def voids(self, event: Header) -> bool:
-        """Did the author write an event after it was removed?"""
+        """Return whether the author wrote the event after its removal."""
         return event.author in self.former and not self._standings[event.author].counts(event)
 
     @property
     def known(self) -> frozenset[PeerId]:
-        """All who are or were members."""
+        """All current and former members."""
         return frozenset((*self.members, *self._standings))
 
     def rights_of(self, peer: PeerId) -> tuple[object, object]:
-        """All that the rights of a peer follow from, to be compared."""
+        """Return a value that determines the peer's permissions, to be compared for equality."""
         return self.members.get(peer), self._standings.get(peer)
 
     def second_certificates(self, peer: PeerId) -> list[Certificate]:
-        """The invitations for the second key of a peer that became an admin after it had entered."""
-        standing = self._standings.get(peer)
-        changes = () if standing is None else standing.changes
-        return [each.op.certificate for each in changes if each.op.certificate is not None]
+        """Return the certificates for the secondary key of a peer that was promoted to admin after joining."""
+        history = self._standings.get(peer)
+        changes = () if history is None else history.changes
+        return [change.op.certificate for change in changes if change.op.certificate is not None]
 
     def owner_of(self, issuer: PeerId) -> PeerId:
-        """The member whose key signs invitations: itself, or that of which it is the second key."""
+        """Return the member that owns a signing key: the key's own peer id, unless it is a secondary key."""
         return self._owners.get(issuer, issuer)
 
     def is_open(self, certificate: Certificate) -> bool:
-        """Does the invitation count still, after the removals that are known? A recovery key outlasts its maker."""
+        """Return whether the invitation has not been revoked. A recovery key stays valid if its issuer leaves."""
         issuer = self.owner_of(certificate.issuer)
         former = self.former.get(issuer)
         if former is not None:
@@ -127,30 +128,30 @@ class Authority:
         return not self.changes_of(issuer) or self.may(issuer, "admin")
 
     def overused(self) -> list[list[Member]]:
-        """The members that share an invitation which was meant for fewer: it was used on both sides of a split."""
-        guests: dict[PeerId, list[Member]] = {}
+        """Return the members of each invitation that was used too often, as can happen during a network partition."""
+        members_by_invite: dict[PeerId, list[Member]] = {}
         for member in self.members.values():
             if member.invite is not None:
-                guests.setdefault(member.invite, []).append(member)
-        return [group for group in guests.values() if len(group) > group[0].uses]
+                members_by_invite.setdefault(member.invite, []).append(member)
+        return [group for group in members_by_invite.values() if len(group) > group[0].uses]
 
 
 def resolve_authority(ops: Iterable[AuthorityOp], logs: Logs | None = None) -> Authority:
-    """The members that a set of authority ops makes, whatever the order of arrival."""
+    """Resolve a set of authority ops. The result does not depend on their order."""
     ordered = in_order(ops)
     rules = counting_rules(ordered)
     if not rules:
         return Authority(first_comers(ordered))
-    entered = all_invited(ordered, rules)
-    acts = [(header, op) for header, op in ordered if isinstance(op, Act)]
-    owners = second_keys(entered.entries, acts)
+    admissions = all_invited(ordered, rules)
+    admin_ops = [(header, op) for header, op in ordered if isinstance(op, Act)]
+    owners = second_keys(admissions.entries, admin_ops)
     recovery = [(header, op) for header, op in ordered if isinstance(op, RecoveryKey)]
-    told = standings(entered.entries, owners, acts, logs or UnforkedLogs(), recovery)
-    return _judged(entered, told, owners, rules[0][0].lamport, frozenset(op.invite for _, op in recovery))
+    histories = standings(admissions.entries, owners, admin_ops, logs or UnforkedLogs(), recovery)
+    return _judged(admissions, histories, owners, rules[0][0].lamport, frozenset(op.invite for _, op in recovery))
 
 
 def changed_rights(before: Authority, after: Authority) -> frozenset[PeerId]:
-    """The peers whose events may count for more or less than before."""
+    """Return the peers whose events may be authorized differently in `after` than in `before`."""
     peers = before.known | after.known
     if before.rules_from != after.rules_from:
         return peers
@@ -158,23 +159,27 @@ def changed_rights(before: Authority, after: Authority) -> frozenset[PeerId]:
 
 
 def _judged(
-    entered: Entered,
-    told: Standings,
+    admissions: Entered,
+    histories: Standings,
     owners: Mapping[PeerId, PeerId],
     rules_from: int,
     recovery_keys: frozenset[PeerId],
 ) -> Authority:
     members = {
-        peer: replace(member, roles=told[peer].now()) if peer in told else member
-        for peer, member in entered.members.items()
-        if peer not in owners and (peer not in told or told[peer].end is None)
+        peer: replace(member, roles=histories[peer].now()) if peer in histories else member
+        for peer, member in admissions.members.items()
+        if peer not in owners and (peer not in histories or histories[peer].end is None)
     }
-    former = {peer: _former(entered.members[peer], each) for peer, each in told.items() if each.end is not None}
-    return Authority(members, rules_from, former, told, owners, recovery_keys)
+    former = {
+        peer: _former(admissions.members[peer], history)
+        for peer, history in histories.items()
+        if history.end is not None
+    }
+    return Authority(members, rules_from, former, histories, owners, recovery_keys)
 
 
-def _former(member: Member, standing: Standing) -> FormerMember:
-    end = standing.end
-    assert end is not None, "it is no member any more"
-    reason = end.op.reason if isinstance(end.op, Remove) and end.op.member == member.peer else LATE
-    return FormerMember(member, end.header.author, end.header.cid, end.header.time_ms, reason)
+def _former(member: Member, history: Standing) -> FormerMember:
+    removal = history.end
+    assert removal is not None, "the peer is a former member"
+    reason = removal.op.reason if isinstance(removal.op, Remove) and removal.op.member == member.peer else LATE
+    return FormerMember(member, removal.header.author, removal.header.cid, removal.header.time_ms, reason)

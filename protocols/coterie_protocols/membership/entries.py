@@ -1,8 +1,9 @@
-"""Reads who entered the coterie, and by whose invitation, as if nobody had ever been removed.
+"""Evaluation of entries: who joined the coterie and with which invitation, ignoring removals.
 
-The order is (Lamport, CID), never wall time. Where a `rules` op counts, everybody whom an admin invited enters: who may
-use an invitation was judged at the door (`replica/join_checker.py`), and nobody loses a place to what turns up later.
-In older coteries a certificate with `uses` n admits the first n newcomers in the order, on every peer alike.
+Entries are ordered by (Lamport time, CID), never by wall-clock time. If a `rules` op is effective, every peer invited
+by an admin becomes a member: the use of an invitation is checked at admission, and an entry that arrives later never
+displaces a member. In older coteries, a certificate with n `uses` admits the first n peers in this order, identically
+on every peer.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,8 +18,10 @@ from coterie_protocols.identity import PeerId
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A peer that the coterie let in; `entry` is the event of its genesis or join, `invite` the key of its invitation,
-    which was meant for `uses` newcomers."""
+    """A peer that was admitted to the coterie.
+
+    `entry` is the CID of its genesis or join event. `invite` is its invitation key, issued for `uses` peers.
+    """
 
     peer: PeerId
     entry: Cid
@@ -40,17 +43,17 @@ AuthorityOp = tuple[Header, Genesis | Join | Rules | Act | RecoveryKey]
 
 @dataclass(frozen=True, slots=True)
 class Entered:
-    """All that ever entered. `entries` are those that count, by their authors, in the order."""
+    """All peers that were ever admitted. `entries` has the valid entries of each author, in order."""
 
     members: Members = field(default_factory=Members)
     entries: dict[PeerId, list[Entry]] = field(default_factory=dict[PeerId, list[Entry]])
 
 
 def authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
-    """The ops of `event` that bear on authority: the first of an author's first event, and others anywhere."""
-    entry = event.ops[:1] if event.header.prev is None else ()
+    """Return the ops of `event` that affect authority. A `genesis` or `join` must be the first op of an entry."""
+    entry_ops = event.ops[:1] if event.header.prev is None else ()
     ops = [
-        *(op for op in entry if isinstance(op, Genesis | Join)),
+        *(op for op in entry_ops if isinstance(op, Genesis | Join)),
         *(op for op in event.ops if isinstance(op, Rules | NameHeir | RecoveryKey)),
         *(op for op in event.ops if isinstance(op, Act) and not isinstance(op, NameHeir) and _shows_last(event, op)),
     ]
@@ -58,36 +61,36 @@ def authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
 
 
 def _shows_last(event: Event, op: Act) -> bool:
-    """Is the event that an act names among the parents? So whoever has the act has that event too."""
-    is_own = op.member == event.header.author
-    return isinstance(op, NameHeir) or is_own or op.last is None or op.last in event.header.parents
+    """Return whether the op's `last`, if required, is a parent of the event. Any peer with the op then has `last`."""
+    targets_author = op.member == event.header.author
+    return isinstance(op, NameHeir) or targets_author or op.last is None or op.last in event.header.parents
 
 
 def rules_after(ops: Sequence[AuthorityOp]) -> Rules:
-    """The `rules` for a coterie that has none yet. Peers that are left out today stay out."""
+    """Return the `rules` op for a coterie that has none yet. Peers that are currently excluded stay excluded."""
     members = first_comers(in_order(ops))
-    placed = {member.entry for member in members.values()}
-    return Rules(void=tuple(header.cid for header, op in ops if isinstance(op, Join) and header.cid not in placed))
+    admitted = {member.entry for member in members.values()}
+    return Rules(void=tuple(header.cid for header, op in ops if isinstance(op, Join) and header.cid not in admitted))
 
 
 def in_order(ops: Iterable[AuthorityOp]) -> list[AuthorityOp]:
-    """The ops by (Lamport, CID)."""
-    return sorted(ops, key=lambda each: (each[0].lamport, each[0].cid))
+    """Sort ops by (Lamport time, CID)."""
+    return sorted(ops, key=lambda item: (item[0].lamport, item[0].cid))
 
 
 def counting_rules(ordered: Sequence[AuthorityOp]) -> list[tuple[Header, Rules]]:
-    """The `rules` of authors that entered as admins, whatever roles they have now: so valid rules stay valid."""
+    """Return the `rules` ops of authors that joined as admins. Later role changes never invalidate these ops."""
     admins = {header.author for header, op in ordered if isinstance(op, Genesis | Join) and makes_admin(op)}
     return [(header, op) for header, op in ordered if isinstance(op, Rules) and header.author in admins]
 
 
 def makes_admin(op: Genesis | Join) -> bool:
-    """Does its author enter as an admin?"""
+    """Return whether the op admits its author as an admin."""
     return isinstance(op, Genesis) or "admin" in op.certificate.roles
 
 
 def first_comers(ordered: Iterable[AuthorityOp]) -> Members:
-    """The members of a coterie without `rules`."""
+    """Return the members of a coterie that has no `rules` op."""
     members: Members = {}
     uses: dict[PeerId, int] = {}
     for header, op in ordered:
@@ -107,37 +110,40 @@ def first_comers(ordered: Iterable[AuthorityOp]) -> Members:
 
 
 def all_invited(ordered: Sequence[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> Entered:
-    """The members that entered a coterie with `rules`. Entries only add: two of one member give the roles of both."""
-    left_out, entered = _left_out(ordered, rules), Entered()
-    members = entered.members
+    """Return the peers admitted to a coterie that has a `rules` op. Several entries of a peer add up their roles."""
+    invalidated, admissions = _left_out(ordered, rules), Entered()
+    members = admissions.members
     for header, op in ordered:
         match op:
             case Genesis():
                 members[header.author] = _founder(header, op)
-            case Join() if header.cid not in left_out and _is_admin(members, op.certificate.issuer):
-                newcomer, first = _newcomer(header, op), members.get(header.author)
-                members[header.author] = replace(first, roles=first.roles | newcomer.roles) if first else newcomer
+            case Join() if header.cid not in invalidated and _is_admin(members, op.certificate.issuer):
+                member, existing = _newcomer(header, op), members.get(header.author)
+                members[header.author] = replace(existing, roles=existing.roles | member.roles) if existing else member
             case _:
                 continue
-        entered.entries.setdefault(header.author, []).append((header, op))
-    return entered
+        admissions.entries.setdefault(header.author, []).append((header, op))
+    return admissions
 
 
 def _left_out(ordered: Iterable[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> frozenset[Cid]:
-    """The entries that stay out since their invitation was used up before `rules` came: no others, or `void` could
-    remove members. A coterie that was founded with `rules` never left anybody out."""
-    void = set[Cid]() if rules[0][0].coterie is None else {cid for _, op in rules for cid in op.void}
-    if not void:
+    """Return the entries that stay excluded because their invitation was used up before the `rules` op.
+
+    Any other entry that the op lists is ignored; otherwise the op could remove members. No entry is invalidated in a
+    coterie whose genesis contains a `rules` op.
+    """
+    listed = set[Cid]() if rules[0][0].coterie is None else {cid for _, op in rules for cid in op.void}
+    if not listed:
         return frozenset()
-    found = set[Cid]()
-    guests: dict[PeerId, set[PeerId]] = {}
+    invalidated = set[Cid]()
+    authors_by_invite: dict[PeerId, set[PeerId]] = {}
     for header, op in ordered:
         if isinstance(op, Join):
-            before = guests.setdefault(op.certificate.invite, set())
-            if header.cid in void and len(before - {header.author}) >= op.certificate.uses:
-                found.add(header.cid)
-            before.add(header.author)
-    return frozenset(found)
+            earlier_authors = authors_by_invite.setdefault(op.certificate.invite, set())
+            if header.cid in listed and len(earlier_authors - {header.author}) >= op.certificate.uses:
+                invalidated.add(header.cid)
+            earlier_authors.add(header.author)
+    return frozenset(invalidated)
 
 
 def _is_admin(members: Mapping[PeerId, Member], peer: PeerId) -> bool:
@@ -149,7 +155,7 @@ def _founder(header: Header, op: Genesis) -> Member:
 
 
 def _newcomer(header: Header, op: Join) -> Member:
-    paper = op.certificate
-    labels = tuple(dict.fromkeys((*paper.labels, *op.labels)))
-    roles = frozenset(paper.roles)
-    return Member(header.author, header.cid, op.name, roles, labels, op.slots, paper.invite, paper.uses)
+    certificate = op.certificate
+    labels = tuple(dict.fromkeys((*certificate.labels, *op.labels)))
+    roles = frozenset(certificate.roles)
+    return Member(header.author, header.cid, op.name, roles, labels, op.slots, certificate.invite, certificate.uses)

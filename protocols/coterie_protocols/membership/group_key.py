@@ -1,8 +1,8 @@
-"""Makes group keys, and names the coterie by them.
+"""Creation of group keys, and derivation of the coterie's alias from them.
 
-Whoever was a member knows the coterie's id for ever. So once somebody was removed, members meet and speak under an
-*alias*: a name that follows from the id and from a key that only those have who are members still. It stands where
-else the id does, in all that strangers might look for or listen to.
+Former members still know the coterie id. After the first removal, members therefore discover each other and publish
+under an *alias*, derived from the id and a key that only current members have. The alias replaces the id wherever
+non-members could search for it or subscribe to it.
 """
 
 import hashlib
@@ -18,17 +18,17 @@ _SECRET_DOMAIN: Final = b"coterie/group-key/1\n"
 
 
 def alias_of(coterie: Cid, secret: bytes) -> str:
-    """The name of a coterie for those who have this group key."""
+    """Return the alias of a coterie for the group key `secret`."""
     return hashlib.sha256("\n".join((_ALIAS_DOMAIN, coterie, secret.hex())).encode()).hexdigest()
 
 
 def hash_of_former(former: Iterable[PeerId]) -> bytes:
-    """The hash by which a key names those without whom it was made."""
+    """Return the hash that identifies the set of former members that a group key excludes."""
     return hashlib.sha256("\n".join(sorted(former)).encode()).digest()
 
 
-def new_group_key(maker: SigningKey, without: bytes, made_ms: int, number: int = 1) -> GroupKey:
-    """A key that nobody can guess who has not the maker's own."""
-    made = b"".join((without, number.to_bytes(8, "big"), made_ms.to_bytes(8, "big")))
-    secret = hashlib.sha256(_SECRET_DOMAIN + maker.seed + made).digest()[:GROUP_KEY_BYTES]
-    return GroupKey(secret, number, made_ms, without)
+def new_group_key(creator: SigningKey, excluded_hash: bytes, created_ms: int, number: int = 1) -> GroupKey:
+    """Return a group key that cannot be guessed without the creator's private key."""
+    metadata = b"".join((excluded_hash, number.to_bytes(8, "big"), created_ms.to_bytes(8, "big")))
+    secret = hashlib.sha256(_SECRET_DOMAIN + creator.seed + metadata).digest()[:GROUP_KEY_BYTES]
+    return GroupKey(secret, number, created_ms, excluded_hash)

@@ -1,8 +1,8 @@
-"""The short token of an invitation: one word of letters and digits, which a newcomer needs and nothing else.
+"""The short invitation token: an alphanumeric string that contains everything a peer needs to join.
 
-It holds the certificate whole, so it works as soon as any member can be reached, whether that member has heard of the
-invitation or not. What the newcomer cannot know yet, the events that made the issuer an admin, the first member tells.
-`pasted_token_untrusted` finds a token in whatever a user pasted.
+The token includes the complete certificate, so any reachable member can admit the peer without prior knowledge of the
+invitation. The first member that the peer reaches sends the events that made the issuer an admin.
+`extract_token_untrusted` finds a token in text that a user has pasted.
 """
 
 import hashlib
@@ -36,13 +36,13 @@ from coterie_protocols.sync.peer_exchange import address_text_untrusted, binary_
 
 INVITATION_PREFIX: Final = "coterie2"
 CHARS_WANTED: Final = 299
-"""The length from which on optional parts are left out of a token."""
+"""The length above which optional parts are omitted from a token."""
 CHARS_MAX: Final = 16_384
 SECRET_BYTES: Final = 16
 CONTACTS_MAX: Final = 16
 NEWCOMER_CHARS_MAX: Final = 64
 ENDLESS_MS: Final = (2**32 - 1) * 1000
-"""The last time that a token can name, in the year 2106."""
+"""The latest expiry time that a token can encode, in the year 2106."""
 ROLE_BITS: Final[tuple[Role, ...]] = ("admin", "submit", "work", "observe")
 
 _SEED_DOMAIN: Final = b"coterie/invite/1\n"
@@ -52,7 +52,7 @@ _CHECK_BYTES: Final = 4
 _HEAD_BYTES: Final = 1 + 4 + 2 * _KEY_BYTES + SECRET_BYTES + _SIGNATURE_BYTES
 
 TOKENS_MAX: Final = 8
-"""The number of possible tokens that are tried in one text."""
+"""The maximum number of token prefixes that are tried in one text."""
 
 _BEGINNING: Final = re.compile(f"{re.escape(TOKEN_PREFIX)}|{INVITATION_PREFIX}(?=[1-9A-Za-z])", re.IGNORECASE)
 _LONG_PIECES: Final = re.compile(r"[A-Za-z0-9_-]+"), 2_000
@@ -60,7 +60,7 @@ _SHORT_PIECES: Final = re.compile(r"[A-Za-z0-9]+"), 200
 
 
 class _Field(IntEnum):
-    """The optional fields after the fixed part, by their protobuf number."""
+    """The protobuf field numbers of the optional fields that follow the fixed part."""
 
     USES = 1
     LABEL = 2
@@ -74,7 +74,7 @@ class _Field(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberContact:
-    """A member, and a multiaddr without /p2p at its end where it was when the invitation was made."""
+    """A member and its multiaddr, without the `/p2p` suffix, at the time the invitation was created."""
 
     peer: PeerId
     address: str
@@ -82,7 +82,7 @@ class MemberContact:
 
 @dataclass(frozen=True, slots=True)
 class IssuerEntry:
-    """The event that made the issuer an admin, as far as a newcomer must know it to write its own over it."""
+    """A reference to the event that made the issuer an admin. A joining peer uses it as a parent of its entry."""
 
     cid: Cid
     lamport: int
@@ -90,10 +90,10 @@ class IssuerEntry:
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """The invitation in a token. `name` is the coterie's, and empty where there was no room for it.
+    """The contents of a short token. `name` is the name of the coterie, or empty if it did not fit.
 
-    `newcomer` is what people are to call the machine that joins, if it takes the place of another. By `group_secret`,
-    that of the group key, it finds members whose addresses have changed; empty where there is none.
+    `peer_name` is the name that the joining machine should use if it replaces another machine. `group_secret` is the
+    secret of the group key, if any, which lets the peer find members whose addresses have changed.
     """
 
     certificate: Certificate
@@ -106,12 +106,12 @@ class Invitation:
 
 
 def invite_key(secret: bytes) -> SigningKey:
-    """The key that a certificate names as `invite`, from the 16 random bytes in the token."""
+    """Derive the invitation key (`invite` in the certificate) from the 16 random bytes in the token."""
     return SigningKey(hashlib.sha256(_SEED_DOMAIN + secret).digest())
 
 
 def recovery_invitation(key: SigningKey, coterie: Cid, entry: IssuerEntry, secret: bytes, name: str) -> Invitation:
-    """The invitation for the day when all admins are lost: for one machine with all rights, and without an end."""
+    """Return an invitation for use if all admins are lost. It admits one machine with all roles and never expires."""
     certificate = issue_certificate(
         key,
         coterie=coterie,
@@ -125,16 +125,19 @@ def recovery_invitation(key: SigningKey, coterie: Cid, entry: IssuerEntry, secre
 
 
 def shortened(invitation: Invitation) -> Invitation:
-    """The invitation without what would make its token long: the first contact stays in any case, then the second one,
-    the name and the other contacts as far as there is room."""
+    """Drop optional parts of an invitation to keep its token short.
+
+    The first contact is always included. The second contact, the name and the remaining contacts are added in that
+    order, as far as they fit.
+    """
     contacts = invitation.contacts
-    kept = _with_contacts(replace(invitation, name="", contacts=contacts[:1]), contacts[1:2])
-    named = replace(kept, name=invitation.name)
-    return _with_contacts(named if _is_short(named) else kept, contacts[2:])
+    trimmed = _with_contacts(replace(invitation, name="", contacts=contacts[:1]), contacts[1:2])
+    with_name = replace(trimmed, name=invitation.name)
+    return _with_contacts(with_name if _is_short(with_name) else trimmed, contacts[2:])
 
 
-def _with_contacts(invitation: Invitation, more: Iterable[MemberContact]) -> Invitation:
-    for contact in more:
+def _with_contacts(invitation: Invitation, contacts: Iterable[MemberContact]) -> Invitation:
+    for contact in contacts:
         longer = replace(invitation, contacts=(*invitation.contacts, contact))
         if _is_short(longer):
             invitation = longer
@@ -146,9 +149,9 @@ def _is_short(invitation: Invitation) -> bool:
 
 
 def invitation_to_text(invitation: Invitation) -> str:
-    """The token. Its certificate expires on a whole second and names the roles in the order of ROLE_BITS."""
+    """Encode a short token. The certificate must expire on a whole second and list its roles in ROLE_BITS order."""
     certificate = invitation.certificate
-    head = (
+    fixed_part = (
         bytes((sum(1 << ROLE_BITS.index(role) for role in certificate.roles),))
         + (certificate.expires_ms // 1000).to_bytes(4, "big")
         + event_digest(certificate.coterie)
@@ -156,7 +159,7 @@ def invitation_to_text(invitation: Invitation) -> str:
         + invitation.secret
         + certificate.signature
     )
-    body = head + b"".join(_field(number, value) for number, value in _optional(invitation))
+    body = fixed_part + b"".join(_field(number, value) for number, value in _optional(invitation))
     return INVITATION_PREFIX + base58.b58encode(body + _check(body)).decode()
 
 
@@ -177,22 +180,22 @@ def _optional(invitation: Invitation) -> list[tuple[int, int | bytes]]:
     for contact in invitation.contacts:
         if (address := binary_address(contact.address)) is None:
             continue
-        by_issuer = contact.peer == certificate.issuer
-        fields.append((_Field.ADDRESS, address) if by_issuer else (_Field.MEMBER, _public_key(contact.peer) + address))
+        is_issuer = contact.peer == certificate.issuer
+        fields.append((_Field.ADDRESS, address) if is_issuer else (_Field.MEMBER, _public_key(contact.peer) + address))
     return fields
 
 
 def invitation_from_text_untrusted(text: str) -> Invitation:
-    """The invitation that a whole token holds, its certificate signed by its issuer. Raises BadMessage."""
+    """Decode a short token and verify the issuer's signature. Raise BadMessage if the token is invalid."""
     if len(text) > CHARS_MAX or not text.startswith(INVITATION_PREFIX):
-        raise BadMessage(f"it should begin with {INVITATION_PREFIX}")
+        raise BadMessage(f"the token must start with {INVITATION_PREFIX}")
     try:
         data = base58.b58decode(text.removeprefix(INVITATION_PREFIX))
     except ValueError:
-        raise BadMessage("it has a character that no token has") from None
+        raise BadMessage("the token contains an invalid character") from None
     body = data[:-_CHECK_BYTES]
     if len(body) < _HEAD_BYTES or not hmac.compare_digest(_check(body), data[-_CHECK_BYTES:]):
-        raise BadMessage("a part of it is missing or mistyped")
+        raise BadMessage("the token is incomplete or mistyped")
     invitation = _read(body)
     check_certificate_untrusted(invitation.certificate)
     return invitation
@@ -203,7 +206,7 @@ def _read(body: bytes) -> Invitation:
     coterie, issuer = event_cid(body[5:37]), decode_peer_id_untrusted(peer_id_of(body[37:69]))
     secret, signature = body[69:85], body[85:_HEAD_BYTES]
     uses, labels, entry, contacts = 1, list[str](), IssuerEntry(coterie, 1), list[MemberContact]()
-    name, newcomer, group_secret = "", "", b""
+    name, peer_name, group_secret = "", "", b""
     for number, value in fields_untrusted(body[_HEAD_BYTES:]):
         match number, value:
             case _Field.USES, int():
@@ -215,7 +218,7 @@ def _read(body: bytes) -> Invitation:
             case _Field.NAME, bytes():
                 name = _text(value)
             case _Field.NEWCOMER, bytes():
-                newcomer = _text(value)[:NEWCOMER_CHARS_MAX]
+                peer_name = _text(value)[:NEWCOMER_CHARS_MAX]
             case _Field.GROUP_KEY, bytes():
                 group_secret = value[:GROUP_KEY_BYTES]
             case _Field.ADDRESS, bytes():
@@ -224,12 +227,12 @@ def _read(body: bytes) -> Invitation:
                 member = decode_peer_id_untrusted(peer_id_of(value[:_KEY_BYTES]))
                 contacts += _contact(member, value[_KEY_BYTES:])
             case _:
-                pass  # of a later version
-    roles = tuple(role for place, role in enumerate(ROLE_BITS) if body[0] >> place & 1)
+                pass  # a field from a newer release
+    roles = tuple(role for bit, role in enumerate(ROLE_BITS) if body[0] >> bit & 1)
     key = invite_key(secret).peer_id
     certificate = Certificate(coterie, issuer, key, roles, tuple(labels), expires_s * 1000, uses, signature)
-    certificate = certificate_untrusted(certificate_to_value(certificate))  # within the bounds of an op
-    return Invitation(certificate, secret, entry, name, tuple(contacts[:CONTACTS_MAX]), newcomer, group_secret)
+    certificate = certificate_untrusted(certificate_to_value(certificate))  # enforce the limits of an op
+    return Invitation(certificate, secret, entry, name, tuple(contacts[:CONTACTS_MAX]), peer_name, group_secret)
 
 
 def _contact(peer: PeerId, address: bytes) -> list[MemberContact]:
@@ -241,7 +244,7 @@ def _text(value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeDecodeError:
-        raise BadMessage("invitation: text that is no UTF-8") from None
+        raise BadMessage("invitation: a field is not valid UTF-8") from None
 
 
 def _field(number: int, value: int | bytes) -> bytes:
@@ -259,21 +262,21 @@ def _check(body: bytes) -> bytes:
 
 
 def pasted_token_untrusted(text: str) -> Invitation | LongToken:
-    """The invitation that `text` holds. Raises BadMessage, which says what is wrong."""
-    complaint = f"there is none in this text: a token begins with {INVITATION_PREFIX}"
-    for beginning in islice(_BEGINNING.finditer(text), TOKENS_MAX):
-        complaint = "a part of the token is missing, or a letter of it is wrong"
-        is_long = beginning[0].lower() == TOKEN_PREFIX
-        for candidate in _candidates(text[beginning.end() :], *(_LONG_PIECES if is_long else _SHORT_PIECES)):
+    """Find and decode a token in pasted text. Raise BadMessage with an explanation if there is no valid token."""
+    error_message = f"no token found; a token starts with {INVITATION_PREFIX}"
+    for prefix_match in islice(_BEGINNING.finditer(text), TOKENS_MAX):
+        error_message = "the token is incomplete or mistyped"
+        is_long = prefix_match[0].lower() == TOKEN_PREFIX
+        for candidate in _candidates(text[prefix_match.end() :], *(_LONG_PIECES if is_long else _SHORT_PIECES)):
             with suppress(BadMessage):
                 if is_long:
                     return token_from_text_untrusted(TOKEN_PREFIX + candidate)
                 return invitation_from_text_untrusted(INVITATION_PREFIX + candidate)
-    raise BadMessage(complaint)
+    raise BadMessage(error_message)
 
 
 def holds_token(text: str) -> bool:
-    """Does the text hold a whole token?"""
+    """Return whether the text contains a complete, valid token."""
     try:
         pasted_token_untrusted(text)
     except BadMessage:
@@ -281,7 +284,9 @@ def holds_token(text: str) -> bool:
     return True
 
 
-def _candidates(text: str, piece: re.Pattern[str], pieces_max: int) -> Iterator[str]:
-    """The texts that could be a token: its first piece, its first two, and so on. Only a whole token can be
-    read, so the first that can be is the right one."""
-    return accumulate(found[0] for found in islice(piece.finditer(text), pieces_max))
+def _candidates(text: str, fragment_pattern: re.Pattern[str], fragments_max: int) -> Iterator[str]:
+    """Yield the possible tokens: the first fragment, the first two fragments joined, and so on.
+
+    Only a complete token can be decoded, so the first candidate that decodes is the right one.
+    """
+    return accumulate(match[0] for match in islice(fragment_pattern.finditer(text), fragments_max))

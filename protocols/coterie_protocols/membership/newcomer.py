@@ -1,5 +1,8 @@
-"""Gets a peer into a coterie of which it knows its invitation alone: it shows its entry to the members that it
-meets, and one of them tells what the entry follows from. Then it can be a replica like any other."""
+"""The joining side of admission, for a peer that has only an invitation.
+
+The peer sends its entry to each member that it reaches, and a member responds with the entry's ancestors. After that,
+the peer can run as a regular replica.
+"""
 
 from typing import Final
 
@@ -16,7 +19,7 @@ NOTHING_KNOWN: Final = SyncRequest((), bytes(32))
 
 
 class Newcomer:
-    """`refusal` is why a member does not let this peer in; empty if none said so."""
+    """The state of a join in progress. `rejection_reason` is empty unless the join has been rejected."""
 
     def __init__(self, coterie: Cid, entry: Event) -> None:
         self.refusal = ""
@@ -25,11 +28,11 @@ class Newcomer:
         self._hosts: set[PeerId] = set()
 
     def knock(self) -> tuple[bytes, ...]:
-        """The frames for a member that was met: who we are, and a question that members alone are answered."""
+        """Return the frames to send to a member: this peer's entry, and a sync request, which requires membership."""
         return encode_message(Events((self._entry.data,))), encode_message(NOTHING_KNOWN)
 
     def hear(self, peer: PeerId, frame: bytes) -> None:
-        """Takes in what a member sent. Raises BadMessage."""
+        """Process a frame from a member. Raise BadMessage if it is invalid."""
         try:
             message = decode_frame_untrusted(frame)
         except UnknownKind:
@@ -39,7 +42,7 @@ class Newcomer:
                 for data in message.events:
                     self._learn(data)
                 self._enter()
-            case PeerRecords():  # are for members: it takes us for one
+            case PeerRecords():  # sent only to members, so the sender has admitted this peer
                 self._hosts.add(peer)
             case JoinRefused():
                 self.refusal = message.reason
@@ -47,7 +50,7 @@ class Newcomer:
                 pass
 
     def _learn(self, data: bytes) -> None:
-        """Entries follow from entries alone, and are few."""
+        """Insert the event if it is an entry. Entries are few, and depend only on other entries."""
         if decode_event_untrusted(data, verify=False).header.prev is None:
             self._clock.insert(decode_event_untrusted(data))
 
@@ -58,20 +61,22 @@ class Newcomer:
             self.refusal = str(error)
 
     def lineage(self) -> tuple[Event, ...]:
-        """The events that make this peer a member, and those that make the member one that let it in, the genesis
-        first. Empty until all are known."""
-        entries = {event.cid: event for event in self._clock.events}
-        host = next((event for event in entries.values() if event.header.author in self._hosts), None)
-        if self._entry.cid not in entries or host is None:
-            return ()
-        wanted, waiting = dict[Cid, Event](), [self._entry, host]
-        while waiting:
-            event = waiting.pop()
-            wanted[event.cid] = event
-            waiting += [entries[cid] for cid in event.header.parents if cid not in wanted]
-        lineage = tuple(event for cid, event in entries.items() if cid in wanted)
-        return lineage if self._is_member(lineage) else ()
+        """Return the entries that establish the membership of this peer and of the member that admitted it.
 
-    def _is_member(self, lineage: tuple[Event, ...]) -> bool:
-        ops = [op for event in lineage for op in authority_ops(event)]
+        The genesis comes first. The result is empty until all of these entries have been received.
+        """
+        entries = {event.cid: event for event in self._clock.events}
+        admitting_entry = next((event for event in entries.values() if event.header.author in self._hosts), None)
+        if self._entry.cid not in entries or admitting_entry is None:
+            return ()
+        required, stack = dict[Cid, Event](), [self._entry, admitting_entry]
+        while stack:
+            event = stack.pop()
+            required[event.cid] = event
+            stack += [entries[cid] for cid in event.header.parents if cid not in required]
+        chain = tuple(event for cid, event in entries.items() if cid in required)
+        return chain if self._is_member(chain) else ()
+
+    def _is_member(self, chain: tuple[Event, ...]) -> bool:
+        ops = [op for event in chain for op in authority_ops(event)]
         return self._entry.header.author in resolve_authority(ops).members

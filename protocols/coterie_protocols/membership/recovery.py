@@ -1,7 +1,7 @@
-"""Finds who came by the recovery key of an admin: it comes right before that one.
+"""Lookup of the peers that joined with an admin's recovery key. They rank directly before that admin.
 
-Such a key is printed once and kept on paper, for the day when all admins are lost. So it outlasts its maker's leaving,
-and nobody who has stolen the maker's key takes back what an earlier event of it says.
+A recovery key is printed once and stored on paper, for use if all admins are lost. It therefore stays valid when its
+issuer leaves, and an attacker who steals the issuer's key cannot undo the earlier event that declared it.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +15,7 @@ from coterie_protocols.membership.standing import Logs, Standing
 
 
 class Recovered:
-    """The recovery keys of all peers, in the order of (Lamport, CID), and who came by them."""
+    """The recovery keys of all peers in (Lamport time, CID) order, and the peers that joined with each key."""
 
     def __init__(
         self,
@@ -30,25 +30,25 @@ class Recovered:
         for header, key in keys:
             self._keys.setdefault(header.author, []).append((header, key))
         invites = {key.invite for _, key in keys}
-        for peer, own in entries.items() if keys else ():
-            for _, op in own:
+        for peer, peer_entries in entries.items() if keys else ():
+            for _, op in peer_entries:
                 if isinstance(op, Join) and op.certificate.invite in invites and makes_admin(op):
                     issuer = owners.get(op.certificate.issuer, op.certificate.issuer)
                     self._guests.setdefault((issuer, op.certificate.invite), []).append(peer)
 
-    def of(self, maker: PeerId, standing_of: Callable[[PeerId], Standing]) -> list[PeerId]:
-        """The members that came by the keys of a peer which count, by its standing so far: by its first key first."""
-        if maker not in self._keys:
+    def of(self, issuer: PeerId, get_history: Callable[[PeerId], Standing]) -> list[PeerId]:
+        """Return the peers that joined with the issuer's effective recovery keys, earliest key first."""
+        if issuer not in self._keys:
             return []
-        standing, found = replace(standing_of(maker), leads=True), list[PeerId]()
-        for header, op in self._keys[maker] if standing.was_admin else ():
-            if "admin" in standing.at(header):
-                found += sorted(self._guests.get((maker, op.invite), ()))
-        return found
+        history, peers = replace(get_history(issuer), leads=True), list[PeerId]()
+        for header, op in self._keys[issuer] if history.was_admin else ():
+            if "admin" in history.at(header):
+                peers += sorted(self._guests.get((issuer, op.invite), ()))
+        return peers
 
-    def outlasts(self, join: Join, maker: PeerId, end: Header) -> bool:
-        """Did a peer come by a key that its maker had made before it left, by the event `end`?"""
-        return end.author == maker and any(
-            op.invite == join.certificate.invite and self._logs.leads_to(header, Tip(end.seq, end.cid))
-            for header, op in self._keys.get(maker, ())
+    def outlasts(self, join: Join, issuer: PeerId, removal: Header) -> bool:
+        """Return whether `join` uses a recovery key that its issuer declared before leaving in the event `removal`."""
+        return removal.author == issuer and any(
+            op.invite == join.certificate.invite and self._logs.leads_to(header, Tip(removal.seq, removal.cid))
+            for header, op in self._keys.get(issuer, ())
         )

@@ -1,11 +1,11 @@
-"""Names the public places where members meet, without telling others who belongs together.
+"""Rendezvous keys, with which members find each other on public networks without revealing who is a member.
 
-All that is shown in public is a hash over an *alias* of the coterie: its id, which members know, and whom they invited,
-or once somebody was removed a name that follows from the group key (`group_key.py`). Nobody else can compute it. It
-changes every day, so what was seen yesterday finds nobody today.
+Only hashes of the coterie's *alias* are published. The alias is the coterie id, which only members and invited peers
+know, or, after the first removal, a name derived from the group key (see `group_key`). Nobody else can compute the
+hashes. They change daily, so a hash that was observed yesterday is useless today.
 
-Two members have an alias of their own, from their keys alone. There one finds the other after it slept while the group
-key changed, and all the addresses that it knows are old.
+Each pair of members also has a pairwise alias, derived from their two keys. A member uses it to find the other if it
+was offline while the group key changed and all the addresses that it knows are stale.
 """
 
 import base64
@@ -21,9 +21,11 @@ from coterie_protocols.encoding import Cid, cid_of_blob
 from coterie_protocols.identity import PeerId, SigningKey, encryption_key_of
 
 EPOCH_MS: Final = 86_400_000
-"""The time for which a key is good: a day, from midnight UTC."""
+"""The lifetime of a rendezvous key: one day, starting at midnight UTC."""
 OVERLAP_MS: Final = 7_200_000
-"""The time around a change of epoch in which both keys are good: clocks differ, and records are renewed hourly."""
+"""The time before and after a change of epoch during which both keys are used. This allows for clock skew and for the
+hourly renewal of records.
+"""
 
 _KEY_DOMAIN: Final = "coterie/rendezvous/1"
 _NAME_DOMAIN: Final = "coterie/local-name/1"
@@ -32,48 +34,52 @@ _PAIR_DOMAIN: Final = b"coterie/pair/1\n"
 
 
 def epochs_at(wall_ms: int) -> tuple[int, ...]:
-    """The epochs in which to show oneself and to look for others at this Unix time: one, or two around midnight."""
+    """Return the epochs in which to advertise and search at this Unix time: one, or two around midnight."""
     return tuple(range((wall_ms - OVERLAP_MS) // EPOCH_MS, (wall_ms + OVERLAP_MS) // EPOCH_MS + 1))
 
 
 def rendezvous_key(alias: str, epoch: int) -> Cid:
-    """The key that members provide and look for in the DHT. It looks like the CID of any blob."""
+    """Return the key that members provide and search for in the DHT. It is indistinguishable from a blob CID."""
     return cid_of_blob(_hash(_KEY_DOMAIN, alias, str(epoch)))
 
 
 def local_name(alias: str, epoch: int, peer: PeerId) -> str:
-    """The name under which `peer` shows itself on the local network: random to all but those who can compute it.
+    """Return the name under which `peer` advertises itself on the local network.
 
-    Names of one coterie have nothing in common, so they do not tell either how many belong together.
+    Without the alias the name looks random, and the names of different members cannot be linked, so they do not reveal
+    the size of the coterie either.
     """
     return base64.b32encode(_hash(_NAME_DOMAIN, alias, str(epoch), peer)).decode().rstrip("=").lower()
 
 
-def proof_of_knowledge(alias: str, speaker: PeerId, listener: PeerId) -> bytes:
-    """The proof from `speaker` to `listener`, on a connection that proves both ids, that it knows the alias.
+def proof_of_knowledge(alias: str, prover: PeerId, verifier: PeerId) -> bytes:
+    """Return the 32-byte proof that `prover` knows the alias, for a connection that authenticates both peers.
 
-    32 bytes, of no use between any other two.
+    The proof is valid only from `prover` to `verifier`.
     """
-    return _hash(_PROOF_DOMAIN, alias, speaker, listener)
+    return _hash(_PROOF_DOMAIN, alias, prover, verifier)
 
 
-def pair_alias(own: SigningKey, other: PeerId) -> str:
-    """The alias that only two peers can compute, each with its own key."""
-    shared = Box(own.decryption_key(), encryption_key_of(other)).shared_key()
-    return hashlib.sha256(_PAIR_DOMAIN + shared).hexdigest()
+def pair_alias(key: SigningKey, other: PeerId) -> str:
+    """Return the alias that only the two peers can compute, each with its own private key."""
+    shared_key = Box(key.decryption_key(), encryption_key_of(other)).shared_key()
+    return hashlib.sha256(_PAIR_DOMAIN + shared_key).hexdigest()
 
 
-def nearest_to(absent: PeerId, members: Iterable[PeerId], count: int) -> list[PeerId]:
-    """The members that are to wait for an absent one, nearest first: all come to the same without asking each other."""
-    place = _place(absent)
+def nearest_to(offline_peer: PeerId, members: Iterable[PeerId], count: int) -> list[PeerId]:
+    """Return the members that should wait for an offline member, nearest first.
+
+    All peers compute the same list without coordination.
+    """
+    position = _place(offline_peer)
     return nsmallest(
-        count, (peer for peer in members if peer != absent), key=lambda peer: (_place(peer) - place) % 2**256
+        count, (peer for peer in members if peer != offline_peer), key=lambda peer: (_place(peer) - position) % 2**256
     )
 
 
 @lru_cache(maxsize=4096)
 def _place(peer: PeerId) -> int:
-    """The place of a peer on a ring."""
+    """Return the position of a peer on the hash ring."""
     return int.from_bytes(_hash(peer), "big")
 
 

@@ -1,7 +1,7 @@
-"""Puts all that entered in the order in which admins come before each other.
+"""The ranking of members, which determines the order in which admins are evaluated.
 
-Nobody can choose its own place: it follows from the chain of invitations that leads to it, and from what the issuers
-signed. Lamport times and hashes of events decide nothing here, since their authors can try until they like them.
+No peer can choose its own rank: it depends on the chain of invitations that leads to the peer and on what the issuers
+signed. Lamport times and event hashes are not used, because an author could grind them to its advantage.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,49 +12,57 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.entries import Entry, makes_admin
 
 _Place = tuple[int, int, PeerId, PeerId]
-"""(place of the issuer, expiry of the invitation, its key, the newcomer)."""
+"""The sort key of a peer: (rank of the issuer, expiry of the invitation, invitation key, peer id)."""
 
 
-def second_keys(entries: Mapping[PeerId, Sequence[Entry]], acts: Sequence[tuple[Header, Act]]) -> dict[PeerId, PeerId]:
-    """Maps second keys to their owners: members that became admins later, each by a certificate for such a key."""
-    papers = {
+def second_keys(
+    entries: Mapping[PeerId, Sequence[Entry]], admin_ops: Sequence[tuple[Header, Act]]
+) -> dict[PeerId, PeerId]:
+    """Map each secondary key to its owner, a member that was promoted to admin with a certificate for that key."""
+    owners_by_signature = {
         op.certificate.signature: op.member
-        for _, op in acts
+        for _, op in admin_ops
         if isinstance(op, SetRoles) and op.certificate and op.certificate.invite == op.member
     }
-    if not papers:
+    if not owners_by_signature:
         return {}
-    entered = ((peer, op) for peer, own in entries.items() for _, op in own if isinstance(op, Join))
-    owned = {peer: papers[op.certificate.signature] for peer, op in entered if op.certificate.signature in papers}
-    return {peer: owner for peer, owner in owned.items() if owner not in owned}
+    joins = ((peer, op) for peer, peer_entries in entries.items() for _, op in peer_entries if isinstance(op, Join))
+    owners = {
+        peer: owners_by_signature[op.certificate.signature]
+        for peer, op in joins
+        if op.certificate.signature in owners_by_signature
+    }
+    return {peer: owner for peer, owner in owners.items() if owner not in owners}
 
 
 def by_seniority(entries: Mapping[PeerId, Sequence[Entry]], owners: Mapping[PeerId, PeerId]) -> dict[PeerId, Entry]:
-    """All peers, the founder first, each with the entry on which its place hangs.
+    """Return all peers in order of rank, starting with the founder, each with the entry that determines its rank.
 
-    Who needed fewer invitations comes before who needed more. Second keys have no place: `owners` has them.
+    A shorter chain of invitations ranks before a longer one. Secondary keys (the keys of `owners`) have no rank.
     """
-    guests: dict[PeerId, list[Entry]] = {}
-    placed: dict[PeerId, Entry] = {}
-    for peer, own in entries.items():
+    entries_by_issuer: dict[PeerId, list[Entry]] = {}
+    ranking: dict[PeerId, Entry] = {}
+    for peer, peer_entries in entries.items():
         if peer in owners:
             continue
-        as_admin = [entry for entry in own if makes_admin(entry[1])]
-        for header, op in as_admin or own:
+        admin_entries = [entry for entry in peer_entries if makes_admin(entry[1])]
+        for header, op in admin_entries or peer_entries:
             if isinstance(op, Genesis):
-                placed[peer] = header, op
+                ranking[peer] = header, op
             else:
                 issuer = op.certificate.issuer
-                guests.setdefault(owners.get(issuer, issuer), []).append((header, op))
-    generation = list(placed)
+                entries_by_issuer.setdefault(owners.get(issuer, issuer), []).append((header, op))
+    generation = list(ranking)
     while generation:
-        found = dict[PeerId, tuple[_Place, Entry]]()
-        for at, issuer in enumerate(generation):
-            for header, op in guests.get(issuer, ()):
+        candidates = dict[PeerId, tuple[_Place, Entry]]()
+        for issuer_rank, issuer in enumerate(generation):
+            for header, op in entries_by_issuer.get(issuer, ()):
                 assert isinstance(op, Join)
-                place = (at, op.certificate.expires_ms, op.certificate.invite, header.author)
-                if header.author not in placed and (header.author not in found or place < found[header.author][0]):
-                    found[header.author] = place, (header, op)
-        generation = sorted(found, key=lambda peer: found[peer][0])
-        placed.update((peer, found[peer][1]) for peer in generation)
-    return placed
+                rank_key = (issuer_rank, op.certificate.expires_ms, op.certificate.invite, header.author)
+                if header.author not in ranking and (
+                    header.author not in candidates or rank_key < candidates[header.author][0]
+                ):
+                    candidates[header.author] = rank_key, (header, op)
+        generation = sorted(candidates, key=lambda peer: candidates[peer][0])
+        ranking.update((peer, candidates[peer][1]) for peer in generation)
+    return ranking

@@ -1,4 +1,4 @@
-"""The rights of a peer at each place of its own log: by its invitations, and by what was said of it since."""
+"""The roles of a peer at each position in its log, according to its invitations and later admin ops."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,56 +15,55 @@ ActT_co = TypeVar("ActT_co", bound=Act, covariant=True)
 
 
 class Logs(Protocol):
-    """Knows in which order each author wrote its own events."""
+    """Queries about the order of events within each author's log."""
 
     def is_tip_of(self, tip: Tip, author: PeerId) -> bool:
-        """Is there such an event by the author?"""
+        """Return whether `tip` identifies a known event of `author`."""
         ...
 
     def leads_to(self, event: Header, tip: Tip) -> bool:
-        """Is `event` the one that `tip` names, or one of its author's before it? `tip` is of the same author."""
+        """Return whether `event` is the event `tip` or precedes it in the log. Both must have the same author."""
         ...
 
 
 class UnforkedLogs:
-    """Logs in which no author wrote two events with one number."""
+    """A `LogOrder` that assumes that no log has forked, so comparing sequence numbers is sufficient."""
 
     def is_tip_of(self, tip: Tip, author: PeerId) -> bool:
-        """Always true."""
         return True
 
     def leads_to(self, event: Header, tip: Tip) -> bool:
-        """Compares the numbers."""
         return event.seq <= tip.seq
 
 
 @dataclass(frozen=True, slots=True)
 class Said(Generic[ActT_co]):
-    """An act that counts, and the event that has it."""
+    """An effective admin op, and the header of the event that contains it."""
 
     header: Header
     op: ActT_co
 
 
 def last_before(header: Header, op: Remove | SetRoles) -> Tip | None:
-    """The last event of the member that an act does not concern. Who leaves by itself does so with that very event."""
+    """Return the member's last event that the op does not affect. For a self-removal, this is the op's own event."""
     if op.member == header.author:
         return Tip(header.seq, header.cid)
     return None if op.last is None else Tip(op.seq, op.last)
 
 
 def last_words(changes: Sequence[Said[SetRoles]]) -> list[Said[SetRoles]]:
-    """The changes whose place no other one took."""
-    replaced = {cid for each in changes for cid in each.op.after}
-    return [each for each in changes if each.header.cid not in replaced]
+    """Return the role changes that no other change in `changes` supersedes."""
+    replaced = {cid for action in changes for cid in action.op.after}
+    return [action for action in changes if action.header.cid not in replaced]
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """The standing of one peer. `invited` are the roles by its invitations.
+    """The role history of one peer. `invited_roles` are the roles that its invitations grant.
 
-    `late` is what ended the invitation before the peer came: then it never is a member. The work that it had finished
-    when an admin removed it by name counts all the same. `leads` tells whether it is among the admins at all.
+    `revoked_by` is the op that revoked the peer's invitation, if any. Such a peer is never a member, but the work that
+    it finished before an admin explicitly removed it stays effective. `in_admin_set` is true if the peer may have the
+    role `admin` at all.
     """
 
     invited: Roles
@@ -76,54 +75,54 @@ class Standing:
 
     @property
     def is_plain(self) -> bool:
-        """Is it as the invitations say?"""
+        """Whether the peer has exactly the roles that its invitations grant."""
         return not (self.removals or self.changes or self.late)
 
     @property
     def was_admin(self) -> bool:
-        """Is there a place in its log at which it may be an admin?"""
-        return not self.late and ("admin" in self.invited or any("admin" in each.op.roles for each in self.changes))
+        """Whether the peer can have the role `admin` at some position in its log."""
+        return not self.late and ("admin" in self.invited or any("admin" in action.op.roles for action in self.changes))
 
     @property
     def end(self) -> Said[Remove | SetRoles] | None:
-        """The first word that made it no member any more; None for members."""
+        """The first op that ended the peer's membership, or None for a current member."""
         return min(self.removals, key=_age, default=self.late)
 
     def now(self) -> Roles:
-        """The roles for what the peer asks or writes from now on."""
+        """Return the roles that apply to the peer's future requests and events."""
         return NOTHING if self.end else self.if_it_stayed()
 
     def if_it_stayed(self) -> Roles:
-        """The roles now, removals left aside."""
+        """Return the roles that the peer would currently have if it had not been removed."""
         return self._roles(self.changes)
 
     def at(self, event: Header) -> Roles:
-        """The roles that the author had when it wrote an event."""
+        """Return the roles that the peer had when it wrote `event`."""
         if not self.counts(event):
             return NOTHING
         if self.late:
             return self.invited & FINISHING if self.is_removed_by_others else NOTHING
-        return self._roles([each for each in self.changes if not self._leaves_alone(each, event)])
+        return self._roles([action for action in self.changes if not self._leaves_alone(action, event)])
 
     def counts(self, event: Header) -> bool:
-        """Did the author write an event before all of its removals?"""
-        return all(self._leaves_alone(each, event) for each in self.removals)
+        """Return whether the peer wrote `event` before all of its removals."""
+        return all(self._leaves_alone(action, event) for action in self.removals)
 
     @property
     def is_removed_by_others(self) -> bool:
-        """Does an admin's removal name it?"""
-        return any(each.header.author != each.op.member for each in self.removals)
+        """Whether another admin has explicitly removed the peer."""
+        return any(action.header.author != action.op.member for action in self.removals)
 
-    def _leaves_alone(self, said: Said[Remove] | Said[SetRoles], event: Header) -> bool:
-        last = last_before(said.header, said.op)
+    def _leaves_alone(self, action: Said[Remove] | Said[SetRoles], event: Header) -> bool:
+        last = last_before(action.header, action.op)
         return last is not None and self.logs.leads_to(event, last)
 
     def _roles(self, changes: Sequence[Said[SetRoles]]) -> Roles:
-        """The roles by these changes. Of several last words only what all of them allow."""
-        last = [frozenset(each.op.roles) for each in last_words(changes)]
-        roles = frozenset[Role].intersection(*last) if last else self.invited
+        """Return the roles that result from `changes`. Concurrent changes grant only the roles that they share."""
+        latest = [frozenset(action.op.roles) for action in last_words(changes)]
+        roles = frozenset[Role].intersection(*latest) if latest else self.invited
         return roles if self.leads else roles - {"admin"}
 
 
-def _age(said: Said[Act]) -> tuple[int, str]:
-    return said.header.lamport, said.header.cid
+def _age(action: Said[Act]) -> tuple[int, str]:
+    return action.header.lamport, action.header.cid

@@ -1,1 +1,1 @@
-"""Notices which members are alive, and announces this peer. Only waiting depends on it, never who may claim."""
+"""Failure detection and announcements. Liveness affects only how long peers wait, never who may claim a task."""

@@ -1,4 +1,4 @@
-"""Decides when this peer announces itself: at a slow pace, and after news as soon as the budget allows."""
+"""Scheduling of this peer's announcements: periodically, and after a change as soon as the rate limit allows."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -23,19 +23,24 @@ from coterie_protocols.sync.sync import Chance
 
 LABELS_BYTES_MAX: Final = 4096
 Offered = tuple[tuple[tuple[str, ...], ...], tuple[tuple[str, ...], ...]]
-"""The tags of workers that wait, and of those that are busy."""
+"""The tags of the waiting workers, and those of the busy workers."""
 WORKERLESS: Final[Offered] = ((), ())
 LEASE_SIGNS: Final = 4
-"""The signs of life that a holder gives in one lease, so that three may be lost."""
+"""The number of heartbeats that a holder sends per lease, so that three may be lost."""
 NEWCOMERS_INTERVAL_S: Final = 3.0
-"""One announcement does for many newcomers that come at once: each costs every member the reading of it."""
+"""The minimum interval between announcements for new peers. Every member has to process each announcement, so peers
+that appear at the same time share one.
+"""
 SPREAD: Final = (0.8, 1.2)
-"""The shares of its pace after which a peer gives the next sign of life. Peers that started together would go on
-speaking together, and of very many such announcements the network drops most. Two long waits are no silence yet."""
+"""The range of the random factor that is applied to the heartbeat interval.
+
+Without jitter, peers that started together would keep announcing at the same time, and the network drops most of a
+large burst. Two maximal intervals are still shorter than the heartbeat timeout.
+"""
 
 
 class Announcer:
-    """Composes one peer's announcements to all others. Times are monotonic seconds."""
+    """The builder and scheduler of one peer's announcements. Times are in monotonic seconds."""
 
     def __init__(
         self,
@@ -48,7 +53,7 @@ class Announcer:
         policy: Policy = EVERYTHING,
     ) -> None:
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
-            raise ValueError(f"labels: an announcement has room for {LABELS_BYTES_MAX} bytes of them")
+            raise ValueError(f"labels: the total size must not exceed {LABELS_BYTES_MAX} bytes")
         self._name = name
         self._labels = tuple(labels)
         self._slots = slots
@@ -75,73 +80,81 @@ class Announcer:
         self.draining = False
 
     def start(self, boot_ms: int) -> None:
-        """Starts the announcements of a daemon that started at `boot_ms` (Unix milliseconds)."""
+        """Record the start time of the daemon, in Unix milliseconds."""
         self._boot_ms = boot_ms
 
     def move(self, addresses: tuple[str, ...]) -> None:
-        """Changes the addresses of this peer."""
+        """Change the announced addresses, and request an announcement."""
         self.addresses = addresses
         self._wanted = True
 
     def serve(self, policy: Policy) -> None:
-        """Changes the policy of this peer."""
+        """Change the announced policy, and request an announcement."""
         self._policy = policy
         self._wanted = True
 
     def add(self, event: bytes) -> None:
-        """Adds an event of our own to the next announcement, if there is room for it."""
+        """Request an announcement, and include one of this peer's events in it if the event fits."""
         self._wanted = True
         if sum(map(len, self._news)) + len(event) <= INLINE_BYTES_MAX:
             self._news.append(event)
 
     def add_together(self, events: Sequence[bytes]) -> None:
-        """Adds all of these events, or none if there is no room for all."""
+        """Request an announcement, and include either all of these events or, if they do not fit, none."""
         self._wanted = True
         if sum(map(len, (*self._news, *events))) <= INLINE_BYTES_MAX:
             self._news += events
 
     def want(self) -> None:
-        """Asks for an announcement as soon as the budget allows."""
+        """Request an announcement as soon as the rate limit allows."""
         self._wanted = True
 
     def greet_newcomer(self, now: float) -> None:
-        """Somebody does not know us, our labels and our addresses yet, unless we are connected: then it was told.
+        """Schedule an announcement for a peer that does not know this peer's labels and addresses yet.
 
-        In a crowd one after the other says so.
+        A directly connected peer has already received them. In a large coterie, a random delay staggers the greetings.
         """
-        turn_s = self._chance.uniform(0.0, NEWCOMERS_INTERVAL_S * (self._crowding - 1.0))
-        self._greets_at = min(self._greets_at, now + turn_s)
+        delay_s = self._chance.uniform(0.0, NEWCOMERS_INTERVAL_S * (self._crowding - 1.0))
+        self._greets_at = min(self._greets_at, now + delay_s)
 
     def due(self, lease_s: float, claims: int) -> float:
-        """The next announcement. While we hold `claims`, each sign of life renews the leases of those that it names."""
+        """Return the time of the next announcement.
+
+        While this peer holds claims, it announces more often, because each announcement renews the claims that it
+        lists.
+        """
         if self._wanted or self.workers() != self._told_workers:
             return self._announced_at + self._interval_s
-        parts = math.ceil(claims / CLAIMS_SHOWN_MAX)
-        pace = self._presence_interval_s * self._crowding * self._spread
-        greets_at = max(self._greets_at, self._announced_at + NEWCOMERS_INTERVAL_S * self._crowding)
-        return min(greets_at, self._announced_at + (min(pace, lease_s / LEASE_SIGNS / parts) if claims else pace))
+        batch_count = math.ceil(claims / CLAIMS_SHOWN_MAX)
+        interval_s = self._presence_interval_s * self._crowding * self._spread
+        greeting_at = max(self._greets_at, self._announced_at + NEWCOMERS_INTERVAL_S * self._crowding)
+        return min(
+            greeting_at,
+            self._announced_at + (min(interval_s, lease_s / LEASE_SIGNS / batch_count) if claims else interval_s),
+        )
 
     def publish(self, clock: Clock, claims: Sequence[Cid], now: float) -> Announcement:
-        """Returns the announcement that is due, and drops the events in it."""
+        """Return the announcement that is due, and clear the queued events."""
         self._wanted, self._greets_at, self._announced_at = False, float("inf"), now
         self._crowding, self._spread = self.crowding(), self._chance.uniform(*SPREAD)
-        news, self._news = tuple(self._news), []
-        announcement = self.compose(clock, self._next_claims(claims), news)
+        events, self._news = tuple(self._news), []
+        announcement = self.compose(clock, self._next_claims(claims), events)
         self._told_workers = announcement.workers, announcement.busy_workers
         if len(encode_message(announcement)) <= GOSSIP_BYTES_MAX:
             return announcement
-        return replace(announcement, events=())  # long labels leave no room: the heads tell that there is news
+        # Long labels left no space for the events. Receivers detect them from the heads.
+        return replace(announcement, events=())
 
     def _next_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
-        """The claims to name now: all, or where there is no room for all, those after the ones named last."""
+        """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""
         if len(claims) <= CLAIMS_SHOWN_MAX:
             return claims
         first = self._claims_shown % len(claims)
         self._claims_shown = first + CLAIMS_SHOWN_MAX
         return [*claims[first:], *claims[:first]][:CLAIMS_SHOWN_MAX]
 
-    def compose(self, clock: Clock, claims: Sequence[Cid], news: tuple[bytes, ...] = ()) -> Announcement:
-        """Composes an announcement, with a higher number than all before it."""
+    def compose(self, clock: Clock, claims: Sequence[Cid], events: tuple[bytes, ...] = ()) -> Announcement:
+        """Build an announcement with the next sequence number."""
         self._number += 1
         free, busy = self.workers()
         return Announcement(
@@ -155,7 +168,7 @@ class Announcer:
             addresses=self.addresses[:ADDRESSES_MAX],
             heads=tuple(head.cid for head in clock.heads[:HEADS_SHOWN_MAX]),
             fingerprint=clock.fingerprint,
-            events=news,
+            events=events,
             policy=self._policy,
             reached=self.reached(),
             workers=free,

@@ -1,4 +1,4 @@
-"""Messages between peers, signed addresses, and the requests by which two clocks are synced.
+"""Peer-to-peer messages, signed peer records, and clock synchronization.
 
-It sends nothing: it returns effects.
+This package performs no I/O; it returns effects.
 """

@@ -1,4 +1,4 @@
-"""Messages between peers as they travel: from dataclasses to bytes, and back."""
+"""Encoding and decoding of peer-to-peer messages."""
 
 from collections.abc import Sequence
 
@@ -55,13 +55,15 @@ from coterie_protocols.sync.messages import (
 
 
 def encode_message(message: Message) -> bytes:
-    """The bytes of a message."""
+    """Encode a message for the wire."""
     match message:
         case Announcement():
             return encode(_announcement_to_value(message))
         case SyncRequest():
-            brief: dict[str, Value] = {"excerpt": True} if message.excerpt else {}
-            return encode({"kind": "want", "have": frontier_to_bytes(message.have, message.fingerprint), **brief})
+            snapshot_flag: dict[str, Value] = {"excerpt": True} if message.excerpt else {}
+            return encode(
+                {"kind": "want", "have": frontier_to_bytes(message.have, message.fingerprint), **snapshot_flag}
+            )
         case SyncDone():
             have = frontier_to_bytes(message.have, message.fingerprint)
             return encode({"kind": "done", "reply": message.reply_wanted, "have": have})
@@ -76,9 +78,9 @@ def encode_message(message: Message) -> bytes:
             return encode({"kind": "probe", "about": message.about, "by": message.by, "n": message.number})
         case Vouch():
             signature = None if message.signature is None else message.signature.hex()
-            question: dict[str, Value] = {"about": message.about, "by": message.by, "n": message.number}
+            probe_fields: dict[str, Value] = {"about": message.about, "by": message.by, "n": message.number}
             machine: dict[str, Value] = {"machine": message.machine} if message.machine else {}
-            return encode({"kind": "vouch", **question, "signature": signature, **machine})
+            return encode({"kind": "vouch", **probe_fields, "signature": signature, **machine})
         case JoinRefused():
             return encode({"kind": "refused", "reason": message.reason})
         case DrainWanted():
@@ -92,12 +94,16 @@ def encode_message(message: Message) -> bytes:
         case ClockPart():
             return encode({"kind": "part", "events": list(message.events), "next": message.next})
         case GroupKey():
-            made: dict[str, Value] = {"n": message.number, "made": message.made_ms, "without": message.without.hex()}
-            return encode({"kind": "key", "secret": message.secret.hex(), **made})
+            metadata: dict[str, Value] = {
+                "n": message.number,
+                "made": message.made_ms,
+                "without": message.without.hex(),
+            }
+            return encode({"kind": "key", "secret": message.secret.hex(), **metadata})
 
 
 def encode_events(events: Sequence[bytes]) -> bytes:
-    """The bytes of an `Events` message."""
+    """Encode an `Events` message."""
     return encode({"kind": "events", "events": list(events)})
 
 
@@ -116,7 +122,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         "set": message.fingerprint.hex(),
         "events": list(message.events),
         **({"policy": policy_to_value(message.policy)} if message.policy != EVERYTHING else {}),
-        **({"reached": [_reached_to_value(each) for each in message.reached]} if message.reached else {}),
+        **({"reached": [_reached_to_value(usage) for usage in message.reached]} if message.reached else {}),
         **({"workers": [list(tags) for tags in message.workers]} if message.workers else {}),
         **({"version": message.version} if message.version != 1 else {}),
         **({"company": message.company.hex()} if message.company else {}),
@@ -127,33 +133,33 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
 
 
 def decode_announcement_untrusted(data: bytes) -> Announcement:
-    """The announcement that came by gossip. Raises BadMessage."""
-    f = Fields(decode_value_untrusted(data, GOSSIP_BYTES_MAX), "announcement")
-    f.choice("kind", frozenset({"announce"}))
-    return _announcement(f)
+    """Decode an announcement that was received over gossipsub. Raise BadMessage if it is malformed."""
+    fields = Fields(decode_value_untrusted(data, GOSSIP_BYTES_MAX), "announcement")
+    fields.choice("kind", frozenset({"announce"}))
+    return _announcement(fields)
 
 
-def _announcement(f: Fields) -> Announcement:
+def _announcement(fields: Fields) -> Announcement:
     return Announcement(
-        boot_ms=f.integer("boot", 0, MS_MAX),
-        number=f.integer("n", 0, SEQ_MAX),
-        name=f.text("name", 64),
-        labels=f.texts("labels", LABELS_MAX),
-        slots=f.integer("slots", 0, 10_000),
-        leaving=f.flag("leaving"),
-        claims=f.items("claims", CLAIMS_SHOWN_MAX, event_cid_from_link_untrusted),
-        addresses=f.texts("addrs", ADDRESSES_MAX),
-        heads=f.items("heads", HEADS_SHOWN_MAX, event_cid_from_link_untrusted),
-        fingerprint=f.hex("set", 32),
-        events=f.items("events", EVENTS_PER_FRAME_MAX, _event_bytes),
-        policy=policy_untrusted(f.raw("policy")) if f.has("policy") else EVERYTHING,
-        reached=f.items("reached", REACHED_SHOWN_MAX, _reached) if f.has("reached") else (),
-        workers=f.items("workers", WORKERS_SHOWN_MAX, _tags),
-        busy_workers=f.items("busy", WORKERS_SHOWN_MAX, _tags),
-        version=f.integer("version", 1, SEQ_MAX) if f.has("version") else 1,
-        company=f.hex("company", 32) if f.has("company") else b"",
-        every_s=f.integer("every", 1, EVERY_S_MAX) if f.has("every") else 0,
-        draining=f.has("draining") and f.flag("draining"),
+        boot_ms=fields.integer("boot", 0, MS_MAX),
+        number=fields.integer("n", 0, SEQ_MAX),
+        name=fields.text("name", 64),
+        labels=fields.texts("labels", LABELS_MAX),
+        slots=fields.integer("slots", 0, 10_000),
+        leaving=fields.flag("leaving"),
+        claims=fields.items("claims", CLAIMS_SHOWN_MAX, event_cid_from_link_untrusted),
+        addresses=fields.texts("addrs", ADDRESSES_MAX),
+        heads=fields.items("heads", HEADS_SHOWN_MAX, event_cid_from_link_untrusted),
+        fingerprint=fields.hex("set", 32),
+        events=fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes),
+        policy=policy_untrusted(fields.raw("policy")) if fields.has("policy") else EVERYTHING,
+        reached=fields.items("reached", REACHED_SHOWN_MAX, _reached) if fields.has("reached") else (),
+        workers=fields.items("workers", WORKERS_SHOWN_MAX, _tags),
+        busy_workers=fields.items("busy", WORKERS_SHOWN_MAX, _tags),
+        version=fields.integer("version", 1, SEQ_MAX) if fields.has("version") else 1,
+        company=fields.hex("company", 32) if fields.has("company") else b"",
+        every_s=fields.integer("every", 1, EVERY_S_MAX) if fields.has("every") else 0,
+        draining=fields.has("draining") and fields.flag("draining"),
     )
 
 
@@ -161,65 +167,69 @@ def _tags(value: object) -> tuple[str, ...]:
     return Fields({"tags": value}, "workers").texts("tags", LABELS_MAX)
 
 
-def _reached_to_value(reached: MemberUsage) -> Value:
-    return {"member": reached.member, "limit": reached.limit, "used": reached.used, "most": reached.most}
+def _reached_to_value(usage: MemberUsage) -> Value:
+    return {"member": usage.member, "limit": usage.limit, "used": usage.used, "most": usage.most}
 
 
 def _reached(value: object) -> MemberUsage:
-    f = Fields(value, "reached")
-    member = decode_peer_id_untrusted(f.raw("member"))
-    return MemberUsage(member, f.text("limit", 16), f.integer("used", 0, SEQ_MAX), f.integer("most", 0, SEQ_MAX))
+    fields = Fields(value, "reached")
+    member = decode_peer_id_untrusted(fields.raw("member"))
+    return MemberUsage(
+        member, fields.text("limit", 16), fields.integer("used", 0, SEQ_MAX), fields.integer("most", 0, SEQ_MAX)
+    )
 
 
 def decode_frame_untrusted(data: bytes) -> Message:
-    """The message that came on a stream. Raises BadMessage; UnknownKind where only its kind is at fault."""
-    f = Fields(decode_value_untrusted(data, FRAME_BYTES_MAX), "frame")
-    match f.text("kind", 16):
+    """Decode a frame. Raise UnknownKind if its kind is unknown, and BadMessage if it is malformed."""
+    fields = Fields(decode_value_untrusted(data, FRAME_BYTES_MAX), "frame")
+    match fields.text("kind", 16):
         case "events":
-            return Events(f.items("events", EVENTS_PER_FRAME_MAX, _event_bytes))
+            return Events(fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes))
         case "announce":
-            return _announcement(f)
+            return _announcement(fields)
         case "want":
-            return SyncRequest(*frontier_from_bytes_untrusted(f.raw("have")), f.has("excerpt") and f.flag("excerpt"))
+            return SyncRequest(
+                *frontier_from_bytes_untrusted(fields.raw("have")), fields.has("excerpt") and fields.flag("excerpt")
+            )
         case "done":
-            return SyncDone(*frontier_from_bytes_untrusted(f.raw("have")), f.flag("reply"))
+            return SyncDone(*frontier_from_bytes_untrusted(fields.raw("have")), fields.flag("reply"))
         case "peers":
-            records = f.items("records", RECORDS_PER_FRAME_MAX, _record_bytes)
-            return PeerRecords(records, None if f.raw("set") is None else f.hex("set", 32))
+            records = fields.items("records", RECORDS_PER_FRAME_MAX, _record_bytes)
+            return PeerRecords(records, None if fields.raw("set") is None else fields.hex("set", 32))
         case "probe":
-            return Probe(*_question(f))
+            return Probe(*_question(fields))
         case "vouch":
-            signature = None if f.raw("signature") is None else f.hex("signature", SIGNATURE_BYTES)
-            machine = f.text("machine", MACHINE_CHARS_MAX) if f.has("machine") else ""
-            return Vouch(*_question(f), signature, machine)
+            signature = None if fields.raw("signature") is None else fields.hex("signature", SIGNATURE_BYTES)
+            machine = fields.text("machine", MACHINE_CHARS_MAX) if fields.has("machine") else ""
+            return Vouch(*_question(fields), signature, machine)
         case "refused":
-            return JoinRefused(f.text("reason", REASON_CHARS_MAX))
+            return JoinRefused(fields.text("reason", REASON_CHARS_MAX))
         case "drain":
-            return DrainWanted(f.flag("on"), f.flag("keep"))
+            return DrainWanted(fields.flag("on"), fields.flag("keep"))
         case "forgotten":
-            return Forgotten(f.items("checkpoints", CHECKPOINTS_SHOWN_MAX, _event_bytes))
+            return Forgotten(fields.items("checkpoints", CHECKPOINTS_SHOWN_MAX, _event_bytes))
         case "excerpt":
-            return excerpt_untrusted(f)
+            return excerpt_untrusted(fields)
         case "all":
-            return AllWanted(f.integer("after", 0, SEQ_MAX))
+            return AllWanted(fields.integer("after", 0, SEQ_MAX))
         case "part":
-            following = None if f.raw("next") is None else f.integer("next", 0, SEQ_MAX)
-            return ClockPart(f.items("events", EVENTS_PER_FRAME_MAX, _event_bytes), following)
+            next_position = None if fields.raw("next") is None else fields.integer("next", 0, SEQ_MAX)
+            return ClockPart(fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes), next_position)
         case "key":
-            secret, without = f.hex("secret", GROUP_KEY_BYTES), f.hex("without", 32)
-            return GroupKey(secret, f.integer("n", 1, SEQ_MAX), f.integer("made", 0, MS_MAX), without)
-        case other:
-            raise UnknownKind(f"frame: unknown kind {other!r}")
+            secret, excluded_hash = fields.hex("secret", GROUP_KEY_BYTES), fields.hex("without", 32)
+            return GroupKey(secret, fields.integer("n", 1, SEQ_MAX), fields.integer("made", 0, MS_MAX), excluded_hash)
+        case kind:
+            raise UnknownKind(f"frame: unknown kind {kind!r}")
 
 
-def _question(f: Fields) -> tuple[PeerId, PeerId, int]:
-    about, by = decode_peer_id_untrusted(f.raw("about")), decode_peer_id_untrusted(f.raw("by"))
-    return about, by, f.integer("n", 0, SEQ_MAX)
+def _question(fields: Fields) -> tuple[PeerId, PeerId, int]:
+    about, by = decode_peer_id_untrusted(fields.raw("about")), decode_peer_id_untrusted(fields.raw("by"))
+    return about, by, fields.integer("n", 0, SEQ_MAX)
 
 
 def _event_bytes(value: object) -> bytes:
     if not isinstance(value, bytes) or len(value) > EVENT_BYTES_MAX:
-        raise BadMessage("not the bytes of an event")
+        raise BadMessage("an event is not a byte string, or is too large")
     return value
 
 
@@ -229,5 +239,5 @@ def _record_bytes(value: object) -> bytes:
     except ValueError:
         data = b""
     if data.hex() != value or len(data) > RECORD_BYTES_MAX:
-        raise BadMessage(f"peers: not a record of at most {RECORD_BYTES_MAX} bytes in lower-case hex")
+        raise BadMessage(f"peers: a record must be at most {RECORD_BYTES_MAX} bytes in lowercase hex")
     return data

@@ -1,7 +1,7 @@
-"""The messages between peers beside events: announcements by gossip, and the frames of sync.
+"""The messages that peers exchange: gossiped announcements and stream frames.
 
-Every message is a DAG-CBOR map with a `kind`. Events and frontiers travel in them as byte strings; they always begin
-with 0xAA (an event is a map of ten), so none can be taken for a link.
+Every message is a DAG-CBOR map with a `kind`. Events and frontiers are embedded as byte strings. They always start with
+0xAA (the header of a map with ten keys), so they cannot be mistaken for links.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from coterie_protocols.policy import EVERYTHING, Policy
 
 FRAME_BYTES_MAX: Final = 128 * 1024
 EVENTS_FRAME_BYTES: Final = 48 * 1024
-"""A frame of events is closed once it holds this much; one event more still fits into FRAME_BYTES_MAX."""
+"""The size at which a frame of events is considered full. One more event still fits into FRAME_BYTES_MAX."""
 GOSSIP_BYTES_MAX: Final = 16 * 1024
 INLINE_BYTES_MAX: Final = 8 * 1024
 EVENTS_PER_FRAME_MAX: Final = 1024
@@ -35,13 +35,13 @@ WORKERS_SHOWN_MAX: Final = 32
 EVERY_S_MAX: Final = 24 * 3600
 CHECKPOINTS_SHOWN_MAX: Final = 2
 HEEDS_REMOVALS: Final = 2
-"""From this version of an announcement on, a peer heeds what admins say about members."""
+"""The first announcement version whose senders apply removals and other admin ops."""
 KNOWS_GROUP_KEYS: Final = 3
-"""From this version on it speaks and listens where the group key says."""
+"""The first announcement version whose senders publish and listen under the alias of the group key."""
 HEEDS_CHECKPOINTS: Final = 3
-"""From this version on it heeds checkpoints; those before need the whole history."""
+"""The first announcement version whose senders apply checkpoints. Older peers need the full history."""
 KNOWS_CUT_PARTS: Final = 4
-"""From this version on it heeds those whose cut has no room in one event."""
+"""The first announcement version whose senders apply checkpoints with a horizon that is split into parts."""
 VERSION: Final = 4
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
@@ -51,9 +51,9 @@ RUNNING: Final = "running"
 
 @dataclass(frozen=True, slots=True)
 class MemberUsage:
-    """The usage of a limit that a member has reached on a machine: bytes on its disk, tasks that wait or run there.
+    """A quota that a member has reached on a machine: bytes on disk, queued tasks, or running tasks.
 
-    `limit` is `DISK`, `QUEUED`, `RUNNING`, or one that only later versions know.
+    `limit` is `DISK`, `QUEUED`, `RUNNING`, or a kind of quota from a newer release.
     """
 
     member: PeerId
@@ -64,11 +64,11 @@ class MemberUsage:
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """A sign of life, and what is new: presence, the newest heads, and the newest own events while small.
+    """A heartbeat with the sender's status, its newest heads and, if they are small, its newest events.
 
-    `boot_ms` is when the sender's daemon started (Unix milliseconds) and `number` counts its announcements since:
-    together they order them. `claims` are the claims whose tasks it runs now; each mention renews a lease. `policy` is
-    what the sender serves.
+    Announcements are ordered by `boot_ms`, the start time of the sender's daemon in Unix milliseconds, and then by
+    `number`, which counts the announcements since then. `claims` lists the claims whose tasks the sender is executing,
+    and renews their leases. `policy` restricts the tasks that the sender executes.
     """
 
     boot_ms: int
@@ -84,19 +84,19 @@ class Announcement:
     events: tuple[bytes, ...]
     policy: Policy = EVERYTHING
     reached: tuple[MemberUsage, ...] = ()
-    """The limits that members have reached there."""
+    """The quotas that members have reached on the sender's machine."""
     workers: tuple[tuple[str, ...], ...] = ()
-    """The tags of each kind of worker that waits there for a task."""
+    """The tags of each kind of worker that is waiting for a task on the sender."""
     busy_workers: tuple[tuple[str, ...], ...] = ()
-    """The same of those that have a task, or had one a moment ago."""
+    """The tags of each kind of worker that has a task or recently had one."""
     version: int = 1
-    """The newest version of the ops that the sender heeds (`VERSION`)."""
+    """The newest protocol features that the sender supports (see `VERSION`)."""
     company: bytes = b""
-    """The members that the sender is connected to (`company_of`); empty where there are none, or it does not tell."""
+    """The connected-members hash (see `hash_connected_members`). Empty if there are none, or if it is not reported."""
     every_s: int = 0
-    """The longest time until the sender's next announcement, in a large coterie; 0: as ever."""
+    """The sender's extended announcement interval in a large coterie, or 0 for the default interval."""
     draining: bool = False
-    """Does the sender take nothing new, and finish what it runs?"""
+    """Whether the sender is finishing its running tasks without accepting new ones."""
 
 
 MACHINE_CHARS_MAX: Final = 256
@@ -104,9 +104,9 @@ MACHINE_CHARS_MAX: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """Asks for what this frontier does not cover, and then for the other's frontier.
+    """A request for the events that `have` does not cover, followed by the receiver's frontier.
 
-    With `excerpt`, as a newcomer asks, an excerpt of a long clock will do.
+    A joining peer sets `accepts_snapshot` to allow a partial snapshot instead of a long clock.
     """
 
     have: ShortFrontier
@@ -116,14 +116,14 @@ class SyncRequest:
 
 @dataclass(frozen=True, slots=True)
 class Events:
-    """Events as exact bytes, parents first."""
+    """Encoded events, parents first."""
 
     events: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class SyncDone:
-    """All that was asked for is sent; this is the sender's frontier, so that the other side can return the favour."""
+    """The end of a sync response. It has the sender's frontier, so that the receiver can send events in return."""
 
     have: ShortFrontier
     fingerprint: bytes
@@ -132,21 +132,21 @@ class SyncDone:
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The sender has forgotten events that the receiver lacks, by these checkpoints. Its answer has what it kept."""
+    """A notice that these checkpoints pruned events that the receiver lacks. The sender's remaining events follow."""
 
     checkpoints: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class AllWanted:
-    """Asks for the next part of the whole clock, beside the work: `after` is 0, or the `next` of the last part."""
+    """A background request for the next chunk of the full clock. `after` is 0, or the `next` of the previous chunk."""
 
     after: int
 
 
 @dataclass(frozen=True, slots=True)
 class ClockPart:
-    """Events of the whole clock, none at its end. Where `next` is None, more of this part come by themselves."""
+    """Events from the full clock; empty at its end. If `next` is None, more frames of this chunk follow unrequested."""
 
     events: tuple[bytes, ...]
     next: int | None
@@ -154,7 +154,7 @@ class ClockPart:
 
 @dataclass(frozen=True, slots=True)
 class PeerRecords:
-    """Signed peer records, as they came. A greeting has a `fingerprint` of the records of all others, 32 bytes."""
+    """Signed peer records in their original encoding. A greeting also has the 32-byte `fingerprint` of all others."""
 
     records: tuple[bytes, ...]
     fingerprint: bytes | None = None
@@ -162,7 +162,10 @@ class PeerRecords:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """`by` has lost `about` and asks a member, which asks `about`. `number` is greater than in its probes before."""
+    """An indirect liveness probe: `by` cannot reach `about`, and sends this to a member that forwards it to `about`.
+
+    `number` is greater than in all earlier probes of `by`.
+    """
 
     about: PeerId
     by: PeerId
@@ -171,26 +174,29 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class Vouch:
-    """The answer to a probe, by way of the member that was asked: signed by `about`, or None: "I lost it too"."""
+    """The response to a probe, sent through the probed member.
+
+    `signature` is by `about`, or None if the probed member cannot reach `about` either.
+    """
 
     about: PeerId
     by: PeerId
     number: int
     signature: bytes | None
     machine: str = ""
-    """For people: which machine `about` is, where it answers a daemon with the same key."""
+    """A human-readable description of the machine of `about`, sent in response to a daemon with the same key."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinRefused:
-    """Answers a newcomer whose invitation does not let it in; `reason` is for people."""
+    """The response to a joining peer whose invitation is not accepted. `reason` is human-readable."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class DrainWanted:
-    """An admin has a member take nothing new (`on`) or work again; with `keep` that outlasts a restart."""
+    """An admin's command to stop accepting new work (`on`) or to resume. If `persistent`, it survives a restart."""
 
     on: bool
     keep: bool
@@ -198,10 +204,10 @@ class DrainWanted:
 
 @dataclass(frozen=True, slots=True)
 class GroupKey:
-    """What members know and those `without` whom it was made do not: 16 random bytes.
+    """A 16-byte secret that current members know and former members do not.
 
-    `without` is the hash of these former members (`membership/group_key.py`). Of several keys without the same ones
-    that with the greatest `number` counts, then the greatest `secret`. `made_ms` is when it was made, Unix time.
+    `excluded_hash` is the hash of the former members (see `membership.group_key`). Among keys with the same hash, the
+    greatest by (`number`, `secret`) wins. `created_ms` is in Unix milliseconds.
     """
 
     secret: bytes
@@ -229,5 +235,7 @@ Message = (
 
 
 def company_of(peers: Iterable[PeerId]) -> bytes:
-    """The hash of a peer and all members that are connected to it: equal for all in a full mesh."""
+    """Return the hash of a peer and the members that it is connected to. In a full mesh, it is the same on all
+    peers.
+    """
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()

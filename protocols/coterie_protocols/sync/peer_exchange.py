@@ -1,9 +1,9 @@
-"""Exchanges the addresses of members, in records that each member signed for itself.
+"""Exchange of member addresses in self-signed peer records.
 
-Each peer holds the newest record of every member. On connecting, two members show each other their own record and a
-fingerprint of those of all others; where these differ, each sends what it holds. So who knows one address soon knows
-everybody's, also of members that its inviter has not heard for long. And who hears from a newcomer first tells all
-others, or they would learn where it is from its next announcement alone.
+Each peer stores the newest record of every member. On connecting, two members exchange their own records and a
+fingerprint of all other records. If the fingerprints differ, both send all their records. A peer that knows one address
+therefore soon learns all of them, even those of members that its inviter has not seen for a long time. The first member
+to receive a new peer's record forwards it, so that the others need not wait for that peer's next announcement.
 
 Formats: github.com/libp2p/specs, RFC 0002 (signed envelopes) and RFC 0003 (peer routing records), in protobuf:
 
@@ -39,12 +39,12 @@ _PAYLOAD_TYPE: Final = b"\x03\x01"
 _KEY_PREFIX: Final = b"\x08\x01\x12\x20"  # type Ed25519, then 32 bytes
 
 WAITING_MAX: Final = 1024
-"""Records of peers that we do not know as members yet: their entry may be under way."""
+"""The maximum number of records of peers that are not known as members yet. Their entries may still arrive."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerRecord:
-    """The addresses that `peer` signed; of two records the greater `seq` counts. `envelope` is the exact bytes."""
+    """The addresses that `peer` signed. The record with the greater `seq` wins. `envelope` is the exact encoding."""
 
     peer: PeerId
     seq: int
@@ -53,11 +53,11 @@ class PeerRecord:
 
 
 def sign_peer_record(key: SigningKey, seq: int, addresses: Iterable[str]) -> PeerRecord:
-    """The record of the peer that has `key`. Addresses that no binary multiaddr can spell are left out."""
-    spelt = {text: raw for text in addresses if (raw := binary_address(text)) is not None}
-    told = dict(islice(spelt.items(), ADDRESSES_MAX))
+    """Create and sign the record of `key`, omitting addresses that cannot be encoded as binary multiaddrs."""
+    encoded = {text: raw for text in addresses if (raw := binary_address(text)) is not None}
+    included = dict(islice(encoded.items(), ADDRESSES_MAX))
     peer_id = base58.b58decode(key.peer_id)
-    parts = b"".join(b"\x1a" + sized(b"\x0a" + sized(raw)) for raw in told.values())
+    parts = b"".join(b"\x1a" + sized(b"\x0a" + sized(raw)) for raw in included.values())
     payload = b"\x0a" + sized(peer_id) + b"\x10" + varint(seq) + parts
     public_key = _KEY_PREFIX + peer_id[-32:]
     envelope = (
@@ -66,22 +66,22 @@ def sign_peer_record(key: SigningKey, seq: int, addresses: Iterable[str]) -> Pee
         + (b"\x1a" + sized(payload))
         + (b"\x2a" + sized(key.sign(_signed(payload))))
     )
-    return PeerRecord(key.peer_id, seq, tuple(told), envelope)
+    return PeerRecord(key.peer_id, seq, tuple(included), envelope)
 
 
 def decode_peer_record_untrusted(data: bytes) -> PeerRecord:
-    """The record in an envelope that its subject has signed. Addresses that are not understood are passed over.
+    """Decode a peer record and verify that its subject signed it. Unsupported addresses are skipped.
 
-    Raises BadMessage.
+    Raise BadMessage if the record is invalid.
     """
     if len(data) > RECORD_BYTES_MAX:
-        raise BadMessage("a peer record that is too long")
+        raise BadMessage("the peer record is too long")
     envelope = _bytes_fields(data)
     public_key, payload = envelope.get(1, b""), envelope.get(3, b"")
     if not public_key.startswith(_KEY_PREFIX) or len(public_key) != len(_KEY_PREFIX) + 32:
-        raise BadMessage("a peer record by a key that is not Ed25519")
+        raise BadMessage("the peer record is not signed with an Ed25519 key")
     if envelope.get(2) != _PAYLOAD_TYPE:
-        raise BadMessage("an envelope without a peer record")
+        raise BadMessage("the envelope does not contain a peer record")
     peer = peer_id_of(public_key[-32:])
     verify_untrusted(peer, _signed(payload), envelope.get(5, b""))
     return _read(payload, peer, data)
@@ -99,9 +99,9 @@ def _read(payload: bytes, peer: PeerId, envelope: bytes) -> PeerRecord:
             if text is not None:
                 addresses[text] = None
     if subject != base58.b58decode(peer):
-        raise BadMessage("a peer record about somebody else")
+        raise BadMessage("the peer record describes a peer other than its signer")
     if seq > SEQ_MAX:
-        raise BadMessage("a peer record with a seq beyond all bounds")
+        raise BadMessage("the seq of the peer record is out of range")
     return PeerRecord(peer, seq, tuple(addresses), envelope)
 
 
@@ -114,15 +114,15 @@ def _bytes_fields(data: bytes) -> dict[int, bytes]:
 
 
 def binary_address(text: str) -> bytes | None:
-    """The binary multiaddr of an address; None if it has none."""
+    """Return the binary form of a multiaddr, or None if the address is invalid or too long."""
     try:
         return Multiaddr(text).to_bytes() if len(text) <= ADDRESS_CHARACTERS_MAX else None
-    except ValueError:  # what multiaddr raises for all that it cannot parse
+    except ValueError:  # multiaddr raises this for all parse errors
         return None
 
 
 def address_text_untrusted(raw: bytes) -> str | None:
-    """The address that a binary multiaddr spells; None if it is none."""
+    """Return the text form of a binary multiaddr, or None if it is invalid or too long."""
     try:
         text = str(Multiaddr(raw))
     except ValueError:
@@ -131,7 +131,7 @@ def address_text_untrusted(raw: bytes) -> str | None:
 
 
 class PeerExchange:
-    """The records that this peer holds, its own among them."""
+    """The peer records that this peer stores, including its own."""
 
     def __init__(self, key: SigningKey) -> None:
         self._key = key
@@ -141,7 +141,7 @@ class PeerExchange:
         self._newcomers = frozenset[PeerId]()
 
     def restore(self, envelopes: Iterable[bytes]) -> None:
-        """Restores records that were stored before a restart; damaged ones are left out."""
+        """Restore the records that were stored before a restart, skipping corrupt ones."""
         for envelope in envelopes:
             try:
                 record = decode_peer_record_untrusted(envelope)
@@ -150,17 +150,17 @@ class PeerExchange:
             self._held[record.peer] = record
 
     def move(self, addresses: Iterable[str], wall_ms: int) -> PeerRecords:
-        """Changes the addresses of this peer; returns the record for the others."""
+        """Change this peer's addresses, and return the new record to send to other members."""
         self._own = sign_peer_record(self._key, max(wall_ms, self._own.seq + 1), addresses)
         return PeerRecords((self._own.envelope,))
 
     def greeting(self, peer: PeerId, members: Collection[PeerId]) -> PeerRecords:
-        """The greeting for `peer`, a member that has just connected."""
+        """Return the greeting for a member that has just connected."""
         return PeerRecords((self._own.envelope,), self._fingerprint(peer, members))
 
-    def answer(self, peer: PeerId, told: PeerRecords, members: Collection[PeerId]) -> Iterator[PeerRecords]:
-        """The answer to the greeting of `peer`: nothing, or all records."""
-        if told.fingerprint is None or told.fingerprint == self._fingerprint(peer, members):
+    def answer(self, peer: PeerId, greeting: PeerRecords, members: Collection[PeerId]) -> Iterator[PeerRecords]:
+        """Yield the response to a greeting: all records if the fingerprints differ, and otherwise nothing."""
+        if greeting.fingerprint is None or greeting.fingerprint == self._fingerprint(peer, members):
             return
         batch, size = list[bytes](), 0
         for record in self._of_others(peer, members):
@@ -172,32 +172,32 @@ class PeerExchange:
         if batch:
             yield PeerRecords(tuple(batch))
 
-    def hear(self, told: PeerRecords) -> None:
-        """Takes in the records that a member sent; `news` returns the new ones. Raises BadMessage."""
-        known = {record.envelope for records in (self._held, self._waiting) for record in records.values()}
-        for envelope in told.records:
-            if envelope in known:
+    def hear(self, message: PeerRecords) -> None:
+        """Store received records for `pop_new_records`. Raise BadMessage if a record is invalid."""
+        stored_envelopes = {record.envelope for records in (self._held, self._waiting) for record in records.values()}
+        for envelope in message.records:
+            if envelope in stored_envelopes:
                 continue
             record = decode_peer_record_untrusted(envelope)
             if record.peer == self._key.peer_id:
-                if record.seq > self._own.seq:  # our clock was set back: what we say now must count again
+                if record.seq > self._own.seq:  # the wall clock was set back: supersede the old record
                     self._own = sign_peer_record(self._key, record.seq + 1, self._own.addresses)
-            elif all(record.seq > known.seq for known in self._known(record.peer)):
+            elif all(record.seq > stored.seq for stored in self._known(record.peer)):
                 self._waiting.pop(record.peer, None)
                 self._waiting[record.peer] = record
                 if len(self._waiting) > WAITING_MAX:
                     del self._waiting[next(iter(self._waiting))]
 
     def news(self, members: Collection[PeerId]) -> list[PeerRecord]:
-        """The new records of members, each once."""
-        found = [record for peer, record in self._waiting.items() if peer in members]
-        self._newcomers = frozenset(record.peer for record in found if record.peer not in self._held)
-        for record in found:
+        """Return the records of members that have arrived since the last call."""
+        new_records = [record for peer, record in self._waiting.items() if peer in members]
+        self._newcomers = frozenset(record.peer for record in new_records if record.peer not in self._held)
+        for record in new_records:
             self._held[record.peer] = self._waiting.pop(record.peer)
-        return found
+        return new_records
 
     def is_newcomer(self, peer: PeerId) -> bool:
-        """Was there no record of `peer` before the last `news`?"""
+        """Return whether the last call of `pop_new_records` returned the first record of `peer`."""
         return peer in self._newcomers
 
     def _known(self, peer: PeerId) -> list[PeerRecord]:

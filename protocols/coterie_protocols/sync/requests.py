@@ -1,4 +1,4 @@
-"""Requests between members that are answered by a stream of chunks: for blobs and logs."""
+"""Fetch requests for blobs and logs. The response is a stream of chunks."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -14,7 +14,7 @@ REQUEST_BYTES_MAX: Final = 4 * 1024
 
 @dataclass(frozen=True, slots=True)
 class BlobRequest:
-    """Asks for a blob's bytes from `offset` on."""
+    """A request for the bytes of a blob, starting at `offset`."""
 
     blob: Cid
     offset: int = 0
@@ -22,7 +22,7 @@ class BlobRequest:
 
 @dataclass(frozen=True, slots=True)
 class LogRequest:
-    """Asks for the log of an attempt from byte `offset` on; with `follow`, until the attempt ends."""
+    """A request for the log of an attempt, starting at byte `offset`. With `follow`, stream until the attempt ends."""
 
     run: RunId
     task: str
@@ -35,11 +35,11 @@ Request = BlobRequest | LogRequest
 
 
 def encode_request(request: Request) -> bytes:
-    """The bytes of a request."""
+    """Encode a request for the wire."""
     match request:
         case BlobRequest():
-            where = {"offset": request.offset} if request.offset else {}
-            return encode({"kind": "blob", "cid": request.blob, **where})
+            offset_field = {"offset": request.offset} if request.offset else {}
+            return encode({"kind": "blob", "cid": request.blob, **offset_field})
         case LogRequest():
             return encode(
                 {
@@ -54,19 +54,19 @@ def encode_request(request: Request) -> bytes:
 
 
 def decode_request_untrusted(data: bytes) -> Request:
-    """The request that a member sent. Raises BadMessage."""
-    f = Fields(decode_value_untrusted(data, REQUEST_BYTES_MAX), "request")
-    match f.text("kind", 16):
+    """Decode a request from a member. Raise BadMessage if it is malformed."""
+    fields = Fields(decode_value_untrusted(data, REQUEST_BYTES_MAX), "request")
+    match fields.text("kind", 16):
         case "blob":
-            offset = f.integer("offset", 0, SEQ_MAX) if f.has("offset") else 0
-            return BlobRequest(blob_cid_from_text_untrusted(f.raw("cid")), offset)
+            offset = fields.integer("offset", 0, SEQ_MAX) if fields.has("offset") else 0
+            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset)
         case "log":
             return LogRequest(
-                run=RunId(f.text("run", 32)),
-                task=f.text("task"),
-                attempt=f.integer("attempt", 1, ATTEMPT_MAX),
-                offset=f.integer("offset", 0, SEQ_MAX),
-                follow=f.flag("follow"),
+                run=RunId(fields.text("run", 32)),
+                task=fields.text("task"),
+                attempt=fields.integer("attempt", 1, ATTEMPT_MAX),
+                offset=fields.integer("offset", 0, SEQ_MAX),
+                follow=fields.flag("follow"),
             )
-        case other:
-            raise BadMessage(f"request: unknown kind {other!r}")
+        case kind:
+            raise BadMessage(f"request: unknown kind {kind!r}")

@@ -1,10 +1,11 @@
-"""Decides when to send a sync request to which peer, and what to answer. One request and answer sync two clocks.
+"""Scheduling of sync requests, and selection of the events to respond with. One exchange synchronizes two clocks.
 
-Frontiers say exactly what is missing as long as each author's log is a chain. Where an author forked, equal
-frontiers can hide different sets; then, and only then, that author's events are sent whole.
+A frontier identifies exactly the missing events as long as each author's log is a chain. If an author has forked, equal
+frontiers can hide different sets of events. Only in that case are all of the author's events sent.
 
-`Recovery` keeps a peer from acting just after its start: it may have lost the end of its own log, which others still
-have. Whoever wrote over an older copy of its log (a restored backup, a cloned disk) would fork it.
+`StartupRecovery` prevents a peer from writing events right after it starts, because it may have lost the end of its own
+log, which other peers still have. Appending to an old copy of the log (a restored backup or a cloned disk) would fork
+it.
 """
 
 from collections.abc import Sequence
@@ -18,23 +19,23 @@ from coterie_protocols.identity import PeerId
 T = TypeVar("T")
 
 RECOVER_S_MAX: Final = 600.0
-"""The time for which endless answers may keep a peer from acting after its start."""
+"""The maximum time for which an unfinished sync response can prevent a peer from writing events after startup."""
 
 
 class Chance(Protocol):
-    """The source of the core's randomness, such as a seeded `random.Random`."""
+    """The source of randomness for protocol logic, such as a seeded `random.Random`."""
 
     def uniform(self, a: float, b: float) -> float:
-        """A random number between the two."""
+        """Return a random number between `a` and `b`."""
         ...
 
     def choice(self, seq: Sequence[T]) -> T:
-        """A random one of several."""
+        """Return a random element of `seq`."""
         ...
 
 
 class Sync:
-    """The open requests of one peer, and the time of its next round of anti-entropy. Times are monotonic seconds."""
+    """A peer's open sync requests and the time of its next anti-entropy round. Times are in monotonic seconds."""
 
     def __init__(self, timeout_s: float, anti_entropy_interval_s: float, chance: Chance) -> None:
         self._timeout_s = timeout_s
@@ -43,17 +44,17 @@ class Sync:
         self._open: dict[PeerId, float] = {}
         self._answering: set[PeerId] = set()
         self.takes_over = False
-        """Does a whole clock come? Then nobody else is asked for the same."""
+        """Whether a full clock is being received. No other request is started in the meantime."""
         self._next_round = float("inf")
 
     def start(self, now: float) -> None:
-        """The first round of anti-entropy is one interval away, give or take half."""
+        """Schedule the first anti-entropy round, 0.5 to 1.5 intervals from now."""
         self._schedule(now)
 
     def begin(self, peer: PeerId, now: float, *, beside: bool = False) -> bool:
-        """Opens a request to `peer`; False if one is open already: a second answer would bring the same events.
+        """Open a request to `peer`. Return False if one is already open, since both would return the same events.
 
-        `beside` asks all the same if the open one is to somebody else, who may be slow on purpose.
+        With `concurrent`, ignore open requests to other peers, which may be stalling deliberately.
         """
         if self.takes_over or peer in self._open or (self._open and not beside):
             return False
@@ -61,7 +62,7 @@ class Sync:
         return True
 
     def progress(self, peer: PeerId, now: float) -> bool:
-        """Notes events from `peer`; returns whether they are part of an answer."""
+        """Record that events arrived from `peer`, and return whether they are part of a response."""
         if peer not in self._open:
             return False
         self._open[peer] = now + self._timeout_s
@@ -69,35 +70,35 @@ class Sync:
         return True
 
     def is_asked(self, peer: PeerId) -> bool:
-        """Is a request to `peer` open?"""
+        """Return whether a request to `peer` is open."""
         return peer in self._open
 
     @property
     def asked(self) -> tuple[PeerId, ...]:
-        """The peers to which a request is open."""
+        """The peers with an open request."""
         return tuple(self._open)
 
     @property
     def answering(self) -> bool:
-        """Is an answer under way, of which only a part has come?"""
+        """Whether a response has been partially received."""
         return bool(self._answering)
 
     def end(self, peer: PeerId) -> None:
-        """Closes the request, whose answer is complete."""
+        """Close the request to `peer`."""
         self._open.pop(peer, None)
         self._answering.discard(peer)
 
     forget = end
 
     def expired(self, now: float) -> list[PeerId]:
-        """Closes the requests that were not answered in time, and returns their peers."""
-        late = sorted(peer for peer, until in self._open.items() if until <= now)
-        for peer in late:
+        """Close the requests that have timed out, and return their peers."""
+        timed_out = sorted(peer for peer, deadline in self._open.items() if deadline <= now)
+        for peer in timed_out:
             self.end(peer)
-        return late
+        return timed_out
 
     def round_due(self, now: float) -> bool:
-        """Is it time for anti-entropy? If so, the next round is scheduled."""
+        """Return whether an anti-entropy round is due and, if so, schedule the next one."""
         if now < self._next_round:
             return False
         self._schedule(now)
@@ -107,17 +108,17 @@ class Sync:
         self._next_round = now + self._interval_s * self._chance.uniform(0.5, 1.5)
 
     def choose(self, peers: Sequence[PeerId]) -> PeerId | None:
-        """Picks a random peer to ask, if possible one without an open request."""
+        """Return a random peer without an open request, or None if there is none."""
         idle = [peer for peer in peers if peer not in self._open]
         return self._chance.choice(idle) if idle else None
 
     def deadline(self) -> float:
-        """The time at which a request expires or a round is due."""
+        """Return the time at which the next request times out or the next round is due."""
         return min([self._next_round, *self._open.values()])
 
 
 def answer(peer: PeerId, have: ShortFrontier, fingerprint: bytes, clock: Clock, *, reply_wanted: bool) -> SendEvents:
-    """Selects the events for a peer that holds `have`."""
+    """Return the effect that sends a peer the events that its frontier `have` does not cover."""
     if clock.forks and fingerprint != clock.fingerprint:
         forked = {short_author(author) for author in clock.forks}
         have = tuple(tip for tip in have if tip.author not in forked)
@@ -128,7 +129,7 @@ TWIN_S: Final = 1.0
 
 
 class Recovery:
-    """The end of the waiting time. Times are monotonic seconds."""
+    """The period after startup during which this peer must not write events. Times are in monotonic seconds."""
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -136,28 +137,28 @@ class Recovery:
         self._twin_until = float("-inf")
         self.until = float("-inf")
         self.is_told = False
-        """Has somebody sent all that we lacked, or nothing, since we lack nothing?"""
+        """Whether another peer has completed a sync response, possibly an empty one."""
 
     def begin(self, now: float) -> None:
-        """Starts to wait for others, which may have more of our log."""
+        """Start waiting for other peers, which may have more of this peer's log."""
         self.until = now + self._timeout_s
         self._latest = now + RECOVER_S_MAX
 
     def under_way(self, now: float) -> bool:
-        """Is it too early to write events?"""
+        """Return whether it is still too early to write events."""
         return now < self.until
 
     def go_on(self, now: float) -> None:
-        """Waits longer, since a part of an answer came and more may follow."""
+        """Extend the wait, because part of a response has arrived and more may follow."""
         if self.under_way(now):
             self.until = min(self._latest, max(self.until, now + self._timeout_s))
 
     def meet(self, now: float) -> None:
-        """A member is in reach: another daemon with our key has `TWIN_S` from now on to make itself known."""
+        """Record contact with a member. A daemon with the same key then has `DUPLICATE_DETECTION_S` to respond."""
         if self._twin_until == float("-inf"):
             self._twin_until = now + TWIN_S
 
     def end(self, now: float) -> None:
-        """Ends the waiting: another peer has sent all that we lacked."""
+        """End the wait, because another peer has sent all missing events."""
         self.is_told = True
         self.until = min(self.until, max(now, self._twin_until))
