@@ -1,4 +1,4 @@
-"""Everything that all peers must agree on: synchronous, deterministic, free of I/O.
+"""The logic that all peers must agree on. It is synchronous and deterministic, and performs no I/O.
 
-Time, chance and keys are arguments. The modules beside the packages are shared by all of them.
+Time, randomness and keys are passed in as arguments. The top-level modules are shared by all subpackages.
 """

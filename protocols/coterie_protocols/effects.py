@@ -1,4 +1,4 @@
-"""The effects that a replica asks for. The shell saves events first, and then performs all others."""
+"""The effects that a replica requests. The I/O layer saves events first, and then executes all other effects."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,14 +14,14 @@ from coterie_protocols.results import NeedResult as NeedResult
 
 @dataclass(frozen=True, slots=True)
 class Save:
-    """Make `event` durable before performing any other effect of the same batch."""
+    """Make `event` durable before executing any other effect of the same batch."""
 
     event: Event
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send one frame to a connected peer; if it can't be delivered, forget it."""
+    """Send one frame to a connected peer. Drop the frame if it cannot be delivered."""
 
     peer: PeerId
     data: bytes
@@ -29,7 +29,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class SendOnEach:
-    """Send a frame on each connection to `peer` where there are several: two daemons may have its key."""
+    """Send a frame on each connection to `peer`, if there are several. Two daemons may be using the same key."""
 
     peer: PeerId
     data: bytes
@@ -37,16 +37,16 @@ class SendOnEach:
 
 @dataclass(frozen=True, slots=True)
 class TellTwin:
-    """Tell the user that another `machine` has this one's key; with "" that it is gone."""
+    """Notify the user that `machine` is using this peer's key. An empty string means that the duplicate is gone."""
 
     machine: str
 
 
 @dataclass(frozen=True, slots=True)
 class SendEvents:
-    """Stream to `peer` all stored events that are not covered by `have`, then a `SyncDone`.
+    """Stream all stored events that `have` does not cover to `peer`, followed by a `SyncDone`.
 
-    `but_old`: without those that others may forget (`Persistence.stays`).
+    With `skip_prunable`, omit the events that other peers may prune (see `Persistence`).
     """
 
     peer: PeerId
@@ -57,7 +57,7 @@ class SendEvents:
 
 @dataclass(frozen=True, slots=True)
 class SendExcerpt:
-    """Stream an excerpt to `peer`, in the order in which its events are stored, then a `SyncDone`."""
+    """Stream a partial snapshot to `peer`, with its events in storage order, followed by a `SyncDone`."""
 
     peer: PeerId
     excerpt: Excerpt
@@ -67,9 +67,9 @@ class SendExcerpt:
 
 @dataclass(frozen=True, slots=True)
 class SendPart:
-    """Stream the next part of all events to `peer`, as `ClockPart`; `after` is where the last part ended.
+    """Stream the next chunk of the full clock to `peer` as `ClockChunk` frames, starting at the position `after`.
 
-    `but_old`: without those that others forgot.
+    With `skip_prunable`, omit the events that other peers may have pruned.
     """
 
     peer: PeerId
@@ -79,21 +79,23 @@ class SendPart:
 
 @dataclass(frozen=True, slots=True)
 class Broadcast:
-    """Publish an announcement by gossip."""
+    """Publish an announcement over gossipsub."""
 
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class KeepGroupKey:
-    """Keep these bytes over restarts, and no others: `GroupKeys.restore` reads them."""
+    """Persist the encoded group key state across restarts, replacing the previous value."""
 
     data: bytes
 
 
 class Aliases(NamedTuple):
-    """The names of the coterie (`membership/group_key.py`) under which a peer speaks and shows itself, and those under
-    which it listens."""
+    """The aliases of the coterie (see `membership.group_key`) that a peer uses.
+
+    It publishes and advertises itself under `published`, and listens under `subscribed`.
+    """
 
     spoken: tuple[str, ...]
     heard: tuple[str, ...]
@@ -101,22 +103,25 @@ class Aliases(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class UseAliases:
-    """Speak, listen and show this peer under these names from now on."""
+    """Publish, listen and advertise this peer under these aliases from now on."""
 
     aliases: Aliases
 
 
 @dataclass(frozen=True, slots=True)
 class StartTask:
-    """Run an attempt. `(attempt, claim)` is the fencing token; `needs` maps job keys to results. `job` is the key of
-    the task's job in the file: the task may be a cell that no plan has, since the run made it (`TaskResult.cells`).
+    """Execute an attempt at a task. `(attempt, claim)` is the fencing token.
 
-    `ancestors` has the result of every job that this one depends on, directly or not: what `failure()` looks at.
-    `run_attempt` is 1, or which rerun of a run this is. `approved` are the environments that it was let use.
-    A `gate` runs no steps, whatever this peer's user decides: it stands for a job that waits for an approval.
-    What the task stores takes up room of the member `account`; None is this machine's own user.
-    Its `owners` are the submitter, and who registered the workflow, if that is another.
-    `worker` is who takes a task for workers (`WorkerWaits`); None for jobs, which the runner runs.
+    `job` is the job's key in the workflow file. The task may be a matrix combination that is not in the plan because it
+    was created during the run (see `TaskResult.combinations`). `needs` maps job keys to results. `ancestors` has the
+    status of every direct or indirect dependency, which `failure()` examines.
+
+    `run_attempt` is 1 for the first run and increases with each rerun. `approved` lists the environments that the task
+    may use. A `gate` represents a job that is waiting for approval, and runs no steps whatever the local user decides.
+
+    Files that the task stores count toward the quota of the member `account`; None means the local user. `owners` has
+    the submitter and, if different, the member that registered the workflow. `worker` identifies the worker that
+    receives a worker task (see `WorkerWaiting`), and is None for jobs, which the runner executes.
     """
 
     run: RunId
@@ -143,10 +148,10 @@ class StartTask:
 
 @dataclass(frozen=True, slots=True)
 class StartWorkflow:
-    """Submit a run of a registered workflow for `occasion`, or answer by `OccasionPassed` that its filters want none.
+    """Submit a run of a registered workflow, or reply with `TriggerFilteredOut` if its filters exclude the trigger.
 
-    `author` registered it. `subject` is the cron text of a `schedule`; of `workflow_run` it is the run that `action`
-    happened to, whose plan is the blob `plan`.
+    `author` is the member that registered the workflow. For `schedule`, `subject` is the cron expression. For
+    `workflow_run`, `subject` is the triggering run, `action` is its activity type, and `plan` is its plan blob.
     """
 
     register: Register
@@ -159,12 +164,12 @@ class StartWorkflow:
 
 
 Stop = Literal["lost", "cancelled", "released"]
-"""The reason why a task ends early: its claim no longer counts, its run was cancelled, or it is left to others."""
+"""Why a task is stopped early: its claim was lost, its run was cancelled, or it was released to other peers."""
 
 
 @dataclass(frozen=True, slots=True)
 class StopTask:
-    """End the attempt that `claim` stands for; its `TaskEnded` follows."""
+    """Stop the attempt that belongs to `claim`. A `TaskEnded` stimulus must follow."""
 
     run: RunId
     task: str
@@ -174,13 +179,13 @@ class StopTask:
 
     @property
     def gently(self) -> bool:
-        """Tells whether its steps may still clean up; else it is killed."""
+        """Whether the task's steps may still clean up. Otherwise the task is killed."""
         return self.why == "cancelled"
 
 
 @dataclass(frozen=True, slots=True)
 class FetchBlobs:
-    """Keep a copy of these blobs; `sources` are the peers to ask first. They take up room of `member`."""
+    """Fetch and store these blobs, trying the peers in `sources` first. They count toward the quota of `member`."""
 
     blobs: tuple[Cid, ...]
     sources: tuple[PeerId, ...]
@@ -189,9 +194,9 @@ class FetchBlobs:
 
 @dataclass(frozen=True, slots=True)
 class Remember:
-    """A member says that it can be reached there: keep connected to it. Addresses are multiaddr texts.
+    """Record the multiaddrs that a member advertises, and stay connected to it.
 
-    `record` is the signed peer record that says so, if one does; it is asked for again at the next start.
+    `record` is the signed peer record with these addresses, if there is one. The replica needs it at the next start.
     """
 
     peer: PeerId
@@ -201,7 +206,7 @@ class Remember:
 
 @dataclass(frozen=True, slots=True)
 class Disconnect:
-    """Close the connection to a peer that misbehaves or does not belong, and refuse it for a while."""
+    """Disconnect a peer that violates the protocol or is not a member, and reject its connections for a while."""
 
     peer: PeerId
     reason: str
@@ -209,7 +214,7 @@ class Disconnect:
 
 @dataclass(frozen=True, slots=True)
 class Dismiss:
-    """Say these last frames to a peer that is no member any more, and end the connection."""
+    """Send the frames of a removal notice to a former member, and then disconnect it."""
 
     peer: PeerId
     farewell: tuple[bytes, ...]
@@ -217,7 +222,7 @@ class Dismiss:
 
 @dataclass(frozen=True, slots=True)
 class TellRemoval:
-    """Tell the user that this machine is no member any more: `said` has by whom, when and why."""
+    """Notify the user that this machine is no longer a member. `message` states who removed it, when and why."""
 
     said: str
     by_itself: bool = False
@@ -225,7 +230,7 @@ class TellRemoval:
 
 @dataclass(frozen=True, slots=True)
 class TellRefusal:
-    """Tell the user that `peer` refuses us as a member, and its `reason`."""
+    """Notify the user that `peer` does not accept this machine as a member."""
 
     peer: PeerId
     reason: str
@@ -233,9 +238,9 @@ class TellRefusal:
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Take nothing new for this machine from now on (`on`), or work again, as the member `by` wants it.
+    """Stop accepting new work (`on`) or resume, at the request of the member `by`.
 
-    With `keep` remember that for the next start.
+    If `persistent` is set, the setting survives a restart.
     """
 
     on: bool
@@ -245,7 +250,7 @@ class Drain:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Answer a request: with the run that it submitted or changed, if any, or with an error for the user."""
+    """Reply to a local request with the run that it submitted or changed, if any, or with an error for the user."""
 
     request: int
     run: RunId | None
@@ -254,22 +259,22 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class SetAside:
-    """Store an event aside, as a part of a clock that may take the place of the present one."""
+    """Store an event in the staging clock, which may later replace the current clock."""
 
     event: Event
 
 
 @dataclass(frozen=True, slots=True)
 class DropAside:
-    """Drop all that is stored aside."""
+    """Discard all staged events."""
 
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """Put what is stored aside in the place of all stored events, wholly or not at all, before the next stimulus.
+    """Atomically replace all stored events with the staged events, before the next stimulus.
 
-    `checkpoints` say what was forgotten there. `moved` has the new ids of runs that had to be written again. `excerpt`
-    is its place if it is only an excerpt.
+    `checkpoints` define the horizon of the new clock. `rewritten_runs` maps the old ids of runs that had to be written
+    again to their new ids. `partial_snapshot` is set if the new clock is only a partial snapshot.
     """
 
     checkpoints: tuple[Cid, ...]
@@ -279,12 +284,12 @@ class TakeOver:
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """Remember by which checkpoints this peer forgets, and remove stored events below the cut that do not last."""
+    """Persist the applied checkpoints, and delete the stored events below the horizon that need not be retained."""
 
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The view of `run` changed; None means members, liveness or the clock did."""
+    """Signal that the view of `run` has changed. None means that membership, liveness or the clock has changed."""
 
     run: RunId | None
 

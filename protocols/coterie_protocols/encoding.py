@@ -1,8 +1,10 @@
-"""Canonical bytes: DAG-CBOR and CIDs (CIDv1; dag-cbor, or raw and dag-pb for blobs; sha2-256).
+"""Canonical DAG-CBOR encoding, and CIDs (CIDv1 with sha2-256; dag-cbor for events, raw or dag-pb for blobs).
 
-libipld cannot tell a byte string from a link once decoded. So a `bytes` value is a link to an event or, in frames, an
-event itself, which begins as no link does; other binary values travel as hex text.
-Source of the formats: ipld.io/specs/codecs/dag-cbor and github.com/multiformats/cid.
+After decoding, libipld cannot distinguish a byte string from a link. A `bytes` value is therefore either a link to an
+event or, in a frame, an encoded event, whose first byte differs from that of any link. Other binary values are encoded
+as hex strings.
+
+The formats are specified at ipld.io/specs/codecs/dag-cbor and github.com/multiformats/cid.
 """
 
 import hashlib
@@ -19,23 +21,23 @@ Value = None | bool | int | float | str | bytes | Sequence["Value"] | Mapping[st
 
 _DAG_CBOR_PREFIX = b"\x01\x71\x12\x20"
 _CID_BYTES = 36
-_EVENT_HEAD = b"\xaa"  # a map of ten
+_EVENT_HEAD = b"\xaa"  # CBOR header of a map with ten keys
 _Container = dict[str, object] | list[object]
 _CHECKED = frozenset((bytes, dict, list))
 
 DEPTH_MAX: Final = 32
-"""The depth to which lists and maps may stand in each other, the outermost counted."""
+"""The maximum nesting depth of lists and maps, including the outermost level."""
 
 
 def encode(value: Value) -> bytes:
-    """The one DAG-CBOR encoding of `value`; `bytes` become links."""
+    """Return the canonical DAG-CBOR encoding of `value`. `bytes` are encoded as links."""
     return libipld.encode_dag_cbor(value)
 
 
 def decode_value_untrusted(data: bytes, bytes_max: int) -> Value:
-    """The value that `data` encodes canonically. Raises BadMessage, and nothing else, whatever the bytes."""
+    """Decode canonical DAG-CBOR. Raise only BadMessage, whatever the input."""
     if len(data) > bytes_max:
-        raise BadMessage(f"{len(data)} bytes; the limit is {bytes_max}")
+        raise BadMessage(f"the data is {len(data)} bytes long; the limit is {bytes_max}")
     try:
         value: Value = libipld.decode_dag_cbor(data)
         canonical = libipld.encode_dag_cbor(value)
@@ -47,24 +49,27 @@ def decode_value_untrusted(data: bytes, bytes_max: int) -> Value:
     return value
 
 
-def _check_shape(value: object, room: int = DEPTH_MAX) -> None:
-    """All peers must draw the same lines. The codec's own are the interpreter's recursion limit, a setting, and what
-    some library takes for a CID."""
+def _check_shape(value: object, remaining_depth: int = DEPTH_MAX) -> None:
+    """Enforce the limits on nesting and byte strings.
+
+    All peers must apply the same limits. The codec's own limits depend on the interpreter's configurable recursion
+    limit and on what a library considers a CID.
+    """
     kind = type(value)
     if kind is bytes:
         _check_bytes(cast(bytes, value))
     elif kind is dict or kind is list:
-        if not room:
-            raise BadMessage(f"more than {DEPTH_MAX} lists and maps in each other")
+        if not remaining_depth:
+            raise BadMessage(f"lists and maps are nested more than {DEPTH_MAX} levels deep")
         container = cast(_Container, value)
-        for each in container.values() if isinstance(container, dict) else container:
-            if type(each) in _CHECKED:  # most values are texts and numbers, and there are many
-                _check_shape(each, room - 1)
+        for item in container.values() if isinstance(container, dict) else container:
+            if type(item) in _CHECKED:  # avoid a call for each of the many strings and numbers
+                _check_shape(item, remaining_depth - 1)
 
 
 def _check_bytes(value: bytes) -> None:
     if not _is_link(value) and not value.startswith(_EVENT_HEAD):
-        raise BadMessage("a byte string, or a link to something that is no event")
+        raise BadMessage("a byte string or link is neither an event nor a link to an event")
 
 
 def _is_link(value: bytes) -> bool:
@@ -72,60 +77,60 @@ def _is_link(value: bytes) -> bool:
 
 
 def base32(data: bytes) -> str:
-    """`data` in base32 (RFC 4648), lower case and without padding, as CIDs have it."""
-    return cast(str, cast(Any, libipld).encode_multibase("b", data))[1:]  # its stubs lack this function
+    """Encode `data` in lowercase, unpadded base32 (RFC 4648), as used in CIDs."""
+    return cast(str, cast(Any, libipld).encode_multibase("b", data))[1:]  # missing from libipld's stubs
 
 
 def cid_of_event(data: bytes) -> Cid:
-    """The CID of an event's exact bytes."""
+    """Return the CID of an encoded event."""
     return event_cid(hashlib.sha256(data).digest())
 
 
 def event_cid(digest: bytes) -> Cid:
-    """The CID of the event whose SHA-256 is `digest` (32 bytes)."""
+    """Return the CID of the event with the 32-byte SHA-256 hash `digest`."""
     return Cid(libipld.encode_cid(_DAG_CBOR_PREFIX + digest))
 
 
 def event_digest(cid: Cid) -> bytes:
-    """The SHA-256 (32 bytes) by which `cid` names its event."""
+    """Return the 32-byte SHA-256 hash contained in an event CID."""
     return link(cid)[len(_DAG_CBOR_PREFIX) :]
 
 
 def cid_of_blob(digest: bytes) -> Cid:
-    """The CID of a small blob, whose SHA-256 is `digest` (32 bytes); `unixfs` names blobs of any size."""
+    """Return the CID of a single-leaf blob with the SHA-256 hash `digest`. For larger blobs, see `formats.unixfs`."""
     return Cid(libipld.encode_cid(RAW_PREFIX + digest))
 
 
 def link(cid: Cid) -> bytes:
-    """The link that stands for `cid` in an encoded value."""
+    """Return the binary form of `cid`, which `encode` writes as a link."""
     decoded: tuple[str, bytes] = libipld.decode_multibase(cid)
     return decoded[1]
 
 
 def event_cid_from_link_untrusted(value: object) -> Cid:
-    """The event CID behind a decoded link. Raises BadMessage."""
+    """Convert a decoded link to an event CID. Raise BadMessage if it is not a link to an event."""
     if not isinstance(value, bytes) or not _is_link(value):
         raise BadMessage("not a link to an event")
     return Cid(libipld.encode_cid(value))
 
 
 def blob_cid_from_text_untrusted(value: object) -> Cid:
-    """The blob CID that `value` spells. Raises BadMessage."""
+    """Return `value` as a blob CID. Raise BadMessage if it is not one."""
     return _cid_from_text(value, (RAW_PREFIX, DAG_PB_PREFIX), "blob")
 
 
 def event_cid_from_text_untrusted(value: object) -> Cid:
-    """The event CID that `value` spells. Raises BadMessage."""
+    """Return `value` as an event CID. Raise BadMessage if it is not one."""
     return _cid_from_text(value, (_DAG_CBOR_PREFIX,), "event")
 
 
 def _cid_from_text(value: object, prefixes: tuple[bytes, ...], kind: str) -> Cid:
     if not isinstance(value, str) or len(value) != 59:
-        raise BadMessage(f"not the CID of a {kind}")
+        raise BadMessage(f"invalid {kind} CID")
     try:
         _, raw = libipld.decode_multibase(value)
     except (ValueError, TypeError):
-        raise BadMessage(f"not the CID of a {kind}") from None
+        raise BadMessage(f"invalid {kind} CID") from None
     if len(raw) != _CID_BYTES or not raw.startswith(prefixes) or libipld.encode_cid(raw) != value:
-        raise BadMessage(f"not the CID of a {kind}")
+        raise BadMessage(f"invalid {kind} CID")
     return Cid(value)

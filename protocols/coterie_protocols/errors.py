@@ -1,20 +1,22 @@
-"""Errors by who is to blame: `BadMessage` a peer, `UserError` the user; anything else is our own bug."""
+"""Exceptions by cause: `BadMessage` is a peer's fault and `UserError` is the user's. Any other exception is a bug."""
 
 from collections.abc import Collection, Iterable
 
 
 class BadMessage(Exception):
-    """A peer sent bytes that break the protocol: drop them, count them, go on."""
+    """A peer sent data that violates the protocol. The receiver drops the data, counts the error and continues."""
 
 
 class UnknownKind(BadMessage):
-    """A message that only later versions know: it breaks nothing, and is passed over."""
+    """A message of a kind that only newer releases support. This is not a protocol violation; the message is
+    ignored.
+    """
 
 
 class UserError(Exception):
-    """The user asked for what cannot be; the text says why and what to do next.
+    """A user's request cannot be fulfilled.
 
-    `code` is a stable identifier for machines, `hint` the next step for people.
+    `code` is a stable, machine-readable identifier. `message` explains the problem, and `hint` gives the next step.
     """
 
     code = "usage"
@@ -25,7 +27,7 @@ class UserError(Exception):
         self.message = message
         self.hint = hint
         if hint:
-            self.add_note(hint)  # Python shows it below the message
+            self.add_note(hint)  # shown below the message in tracebacks
 
 
 class NotAllowed(UserError):
@@ -36,40 +38,42 @@ class NotAllowed(UserError):
 
 
 class NotFound(UserError):
-    """Nothing has that id, or more than one thing begins with it."""
+    """No object has the given id, or the given prefix is ambiguous."""
 
     code = "not-found"
     exit_code = 5
 
 
 class InvalidWorkflow(UserError):
-    """The workflow file cannot be planned; the message holds every problem with file, line and column."""
+    """The workflow file is invalid. The message lists every problem with its file, line and column."""
 
     code = "invalid-workflow"
     exit_code = 65
 
 
 class TryLater(UserError):
-    """The request is fine but there is no room or no contact now."""
+    """The request is valid, but cannot be served now because of a lack of capacity or connectivity."""
 
     code = "try-later"
     exit_code = 75
 
 
 NAMED_MAX = 10
-"""The names that are told where there may be thousands."""
+"""The maximum number of names to list in a message."""
 
 
 def some(names: Iterable[str]) -> str:
-    """The first of the names, and how many more there are."""
-    told = list(names)
-    more = len(told) - NAMED_MAX
-    return ", ".join(told[:NAMED_MAX]) + (f", and {more} more" if more > 0 else "")
+    """Join the first LISTED_NAMES_MAX names with commas, and append the number of omitted names."""
+    all_names = list(names)
+    omitted_count = len(all_names) - NAMED_MAX
+    return ", ".join(all_names[:NAMED_MAX]) + (f", and {omitted_count} more" if omitted_count > 0 else "")
 
 
-def names_like(wanted: str, known: Collection[str]) -> str:
-    """Helps with a name that nothing has: names those that hold it or are spelt alike, else what there is."""
-    from difflib import get_close_matches  # only on this path
+def names_like(requested: str, available: Collection[str]) -> str:
+    """Return a hint for an unknown name: the names that contain or resemble it, or else the available names."""
+    from difflib import get_close_matches  # imported lazily: only needed for errors
 
-    alike = [name for name in known if wanted.lower() in name.lower()] or get_close_matches(wanted, known, NAMED_MAX)
-    return f"did you mean: {some(alike)}" if alike else f"there are: {some(known) or 'none'}"
+    similar = [name for name in available if requested.lower() in name.lower()] or get_close_matches(
+        requested, available, NAMED_MAX
+    )
+    return f"did you mean: {some(similar)}" if similar else f"available: {some(available) or 'none'}"

@@ -1,21 +1,20 @@
-"""A mergeable heap in which making a key smaller is as cheap as inserting.
+"""A Fibonacci heap: a mergeable heap in which decreasing a key is as cheap as inserting one.
 
-M. L. Fredman, R. E. Tarjan: Fibonacci heaps and their uses in improved network optimization algorithms,
-J. ACM 34 (1987); told as in Cormen, Leiserson, Rivest, Stein: Introduction to Algorithms, 3rd ed., chapter 19.
+See M. L. Fredman, R. E. Tarjan: Fibonacci heaps and their uses in improved network optimization algorithms, J. ACM 34
+(1987). The implementation follows Cormen, Leiserson, Rivest, Stein: Introduction to Algorithms, 3rd ed., chapter 19.
 
-Amortised: insert, minimum, merge and decrease_key O(1), extract_min and delete O(log n). A node of degree d heads
-at least F(d+2) nodes, hence the logarithm. No method recurses: equal keys by the million make no deep stack.
+Amortized costs are O(1) for insert, minimum, merge and decrease_key, and O(log n) for extract_min and delete. The
+logarithmic bound holds because a node of degree d is the root of at least F(d+2) nodes. No method is recursive, so even
+millions of equal keys cannot overflow the stack.
 """
 
 from typing import Any, Generic, Protocol, TypeVar
 
 
 class Comparable(Protocol):
-    """A key: its `<` is a total order that does not change while the key is in a heap."""
+    """A heap key. Its `<` must be a total order that does not change while the key is in a heap."""
 
-    def __lt__(self, other: Any, /) -> bool:
-        """Does this come first?"""
-        ...
+    def __lt__(self, other: Any, /) -> bool: ...
 
 
 K = TypeVar("K", bound=Comparable)
@@ -23,7 +22,9 @@ V = TypeVar("V")
 
 
 class _Membership:
-    """Says which heap nodes belong to. A merge makes one point to another: union-find, not a walk over all nodes."""
+    """A union-find element that identifies the heap that a node belongs to, so that a merge need not visit all
+    nodes.
+    """
 
     __slots__ = ("joined",)
 
@@ -31,16 +32,16 @@ class _Membership:
         self.joined: _Membership | None = None
 
     def resolve(self) -> "_Membership":
-        at = self
-        while at.joined is not None:
-            if at.joined.joined is not None:
-                at.joined = at.joined.joined  # halves the path for whoever comes next
-            at = at.joined
-        return at
+        current = self
+        while current.joined is not None:
+            if current.joined.joined is not None:
+                current.joined = current.joined.joined  # path halving
+            current = current.joined
+        return current
 
 
 class Node(Generic[K, V]):
-    """The handle of an item. Read `key` and `value`; all else is the heap's own."""
+    """The handle of an item. Callers may read `key` and `value`; all other attributes are internal to the heap."""
 
     __slots__ = ("child", "degree", "key", "left", "marked", "membership", "parent", "right", "value")
 
@@ -50,17 +51,17 @@ class Node(Generic[K, V]):
         self.membership: _Membership | None = membership
         self.parent: Node[K, V] | None = None
         self.child: Node[K, V] | None = None
-        self.left: Node[K, V] = self  # siblings are a circle
+        self.left: Node[K, V] = self  # siblings form a circular doubly linked list
         self.right: Node[K, V] = self
         self.degree = 0
-        self.marked = False  # lost a child since it became a child itself
+        self.marked = False  # has lost a child since it became a child itself
 
     def __repr__(self) -> str:
         return f"Node({self.key!r}, {self.value!r})"
 
 
 class FibonacciHeap(Generic[K, V]):
-    """A min-heap of (key, value); which of several equal keys comes first is not defined."""
+    """A min-heap of (key, value) items. The order of items with equal keys is undefined."""
 
     __slots__ = ("_membership", "_minimum", "_size")
 
@@ -73,26 +74,26 @@ class FibonacciHeap(Generic[K, V]):
         return self._size
 
     def insert(self, key: K, value: V) -> Node[K, V]:
-        """Adds an item; the handle it returns is valid until the item is removed."""
+        """Add an item and return its handle, which is valid until the item is removed."""
         node: Node[K, V] = Node(key, value, self._membership)
         self._minimum = _splice(self._minimum, node)
         self._size += 1
         return node
 
     def minimum(self) -> Node[K, V]:
-        """The item with the least key. Raises IndexError if there is none."""
+        """Return the item with the smallest key. Raise IndexError if the heap is empty."""
         if self._minimum is None:
             raise IndexError("the heap is empty")
         return self._minimum
 
     def extract_min(self) -> Node[K, V]:
-        """Removes and returns the item with the least key. Raises IndexError if there is none."""
+        """Remove and return the item with the smallest key. Raise IndexError if the heap is empty."""
         node = self.minimum()
         self._remove_root(node)
         return node
 
     def decrease_key(self, handle: Node[K, V], key: K) -> None:
-        """Gives an item a key that is smaller or equal. Raises ValueError for a greater one or a foreign handle."""
+        """Decrease the key of an item. Raise ValueError if `key` is greater, or if the handle is not in this heap."""
         self._check(handle)
         if handle.key < key:
             raise ValueError(f"decrease_key: {key!r} is greater than {handle.key!r}")
@@ -105,7 +106,7 @@ class FibonacciHeap(Generic[K, V]):
             self._minimum = handle
 
     def delete(self, handle: Node[K, V]) -> None:
-        """Removes an item wherever it is. Raises ValueError for a foreign handle."""
+        """Remove an item. Raise ValueError if the handle is not in this heap."""
         self._check(handle)
         parent = handle.parent
         if parent is not None:
@@ -114,9 +115,11 @@ class FibonacciHeap(Generic[K, V]):
         self._remove_root(handle)
 
     def merge(self, other: "FibonacciHeap[K, V]") -> None:
-        """Takes over all items of `other`, with their handles, and leaves it empty. Raises ValueError for itself."""
+        """Move all items of `other` into this heap. Their handles stay valid. Raise ValueError if `other` is this
+        heap.
+        """
         if other is self:
-            raise ValueError("a heap can't be merged with itself")
+            raise ValueError("cannot merge a heap with itself")
         if other._minimum is not None:
             self._minimum = _splice(self._minimum, other._minimum)
         self._size += other._size
@@ -135,27 +138,27 @@ class FibonacciHeap(Generic[K, V]):
                 child.parent = None
                 child.marked = False
             _splice_circles(node, node.child)
-        neighbour = node.right
+        neighbor = node.right
         _unlink(node)
         self._size -= 1
         if self._minimum is node or self._size == 0:
-            self._minimum = self._consolidate(neighbour) if self._size else None
+            self._minimum = self._consolidate(neighbor) if self._size else None
         _retire(node)
 
     def _consolidate(self, start: Node[K, V]) -> Node[K, V]:
-        """Links roots until no two have one degree; returns the least of them."""
-        of_degree: dict[int, Node[K, V]] = {}
+        """Link roots until all have different degrees, and return the root with the smallest key."""
+        roots_by_degree: dict[int, Node[K, V]] = {}
         for root in _circle(start):
             top = root
-            while (twin := of_degree.pop(top.degree, None)) is not None:
-                if twin.key < top.key:
-                    top, twin = twin, top
-                self._link(twin, top)
-            of_degree[top.degree] = top
-        return _make_circle(list(of_degree.values()))
+            while (same_degree := roots_by_degree.pop(top.degree, None)) is not None:
+                if same_degree.key < top.key:
+                    top, same_degree = same_degree, top
+                self._link(same_degree, top)
+            roots_by_degree[top.degree] = top
+        return _make_circle(list(roots_by_degree.values()))
 
     def _link(self, child: Node[K, V], parent: Node[K, V]) -> None:
-        """Makes one root the child of another; the circle of roots is made anew when all are linked."""
+        """Make one root the child of another. The caller rebuilds the root list after all roots are linked."""
         child.parent = parent
         child.left = child.right = child
         if parent.child is None:
@@ -174,13 +177,13 @@ class FibonacciHeap(Generic[K, V]):
         _splice_circles(self.minimum(), node)
 
     def _cascade(self, node: Node[K, V]) -> None:
-        at = node
-        while (parent := at.parent) is not None:
-            if not at.marked:
-                at.marked = True
+        current = node
+        while (parent := current.parent) is not None:
+            if not current.marked:
+                current.marked = True
                 return
-            self._cut(at, parent)
-            at = parent
+            self._cut(current, parent)
+            current = parent
 
 
 def _circle(start: Node[K, V]) -> list[Node[K, V]]:
@@ -193,7 +196,7 @@ def _circle(start: Node[K, V]) -> list[Node[K, V]]:
 
 
 def _make_circle(nodes: list[Node[K, V]]) -> Node[K, V]:
-    """Makes one circle of the nodes, wherever they pointed before; returns the least."""
+    """Link the nodes into a circular list, overwriting their old links. Return the node with the smallest key."""
     left = least = nodes[-1]
     for node in nodes:
         left.right, node.left = node, left
@@ -208,15 +211,15 @@ def _unlink(node: Node[K, V]) -> None:
     node.left = node.right = node
 
 
-def _splice_circles(one: Node[K, V], other: Node[K, V]) -> None:
-    """Makes one circle of two."""
-    one_next, other_last = one.right, other.left
-    one.right, other.left = other, one
-    other_last.right, one_next.left = one_next, other_last
+def _splice_circles(first: Node[K, V], second: Node[K, V]) -> None:
+    """Concatenate two circular lists."""
+    first_next, second_last = first.right, second.left
+    first.right, second.left = second, first
+    second_last.right, first_next.left = first_next, second_last
 
 
 def _splice(minimum: Node[K, V] | None, other: Node[K, V]) -> Node[K, V]:
-    """Makes one root list of two; returns the lesser of the two roots."""
+    """Concatenate two root lists, and return whichever of the two roots has the smaller key."""
     if minimum is None:
         return other
     _splice_circles(minimum, other)
@@ -225,4 +228,4 @@ def _splice(minimum: Node[K, V] | None, other: Node[K, V]) -> Node[K, V]:
 
 def _retire(node: Node[K, V]) -> None:
     node.membership = node.child = None
-    del node.left, node.right  # a node that stayed in a circle with itself would wait for the cycle collector
+    del node.left, node.right  # break the self-reference, so that reference counting can free the node

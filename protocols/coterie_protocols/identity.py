@@ -1,7 +1,7 @@
-"""Ed25519 identities: libp2p peer ids, signing, and the one verifier (libsodium, through PyNaCl).
+"""Ed25519 identities: libp2p peer ids, signing, and verification, which always uses libsodium through PyNaCl.
 
-A peer id is base58(identity multihash of the protobuf public key), as in
-github.com/libp2p/specs/blob/master/peer-ids: for Ed25519 it holds the key itself.
+A peer id is the base58 encoding of the identity multihash of the protobuf-encoded public key, so for Ed25519 it
+contains the key itself. See github.com/libp2p/specs/blob/master/peer-ids.
 """
 
 from functools import lru_cache
@@ -18,8 +18,8 @@ from coterie_protocols.names import PeerId as PeerId
 SIGNATURE_BYTES = 64
 _PREFIX = bytes.fromhex("002408011220")  # identity multihash, 36 bytes; protobuf {type: Ed25519, data: 32 bytes}
 
-# The points of small order (RFC 7748 section 7 family, as listed in libsodium's ref10): a key among them
-# would let anyone forge, and verifiers disagree about it.
+# The points of small order (RFC 7748, section 7, as listed in libsodium's ref10). Anyone can forge signatures for such
+# a key, and verifiers disagree on whether to accept them.
 _SMALL_ORDER = frozenset(
     bytes.fromhex(text)
     for text in (
@@ -42,7 +42,7 @@ _SMALL_ORDER = frozenset(
 
 
 class SigningKey:
-    """A peer's Ed25519 private key, from a 32-byte seed."""
+    """A peer's Ed25519 private key, derived from a 32-byte seed."""
 
     __slots__ = ("_key", "peer_id", "seed")
 
@@ -52,11 +52,11 @@ class SigningKey:
         self.peer_id = peer_id_of(bytes(self._key.verify_key))
 
     def sign(self, message: bytes) -> bytes:
-        """The 64-byte signature of `message`."""
+        """Return the 64-byte signature of `message`."""
         return self._key.sign(message).signature
 
     def decryption_key(self) -> PrivateKey:
-        """This key for Curve25519: opens what was sealed for this peer."""
+        """Return the Curve25519 form of this key, which decrypts data sealed for this peer."""
         return self._key.to_curve25519_private_key()
 
     def __repr__(self) -> str:
@@ -64,7 +64,7 @@ class SigningKey:
 
 
 def peer_id_of(public_key: bytes) -> PeerId:
-    """The libp2p peer id of a 32-byte Ed25519 public key."""
+    """Return the libp2p peer id of a 32-byte Ed25519 public key."""
     return PeerId(base58.b58encode(_PREFIX + public_key).decode())
 
 
@@ -78,17 +78,17 @@ def _verify_key(peer: str) -> VerifyKey:
     if len(key) != 32 or not raw.startswith(_PREFIX) or peer_id_of(key) != peer:
         raise BadMessage("not the peer id of an Ed25519 key")
     if key in _SMALL_ORDER:
-        raise BadMessage("a key of small order")
+        raise BadMessage("the peer id contains a key of small order")
     return VerifyKey(key)
 
 
 def encryption_key_of(peer: PeerId) -> PublicKey:
-    """The peer's public key for Curve25519: what is sealed for it can be opened by it alone."""
+    """Return the peer's Curve25519 public key. Only that peer can decrypt data sealed with it."""
     return _verify_key(peer).to_curve25519_public_key()
 
 
 def decode_peer_id_untrusted(value: object) -> PeerId:
-    """The peer id that `value` spells. Raises BadMessage."""
+    """Return `value` as a peer id. Raise BadMessage if it is not a valid one."""
     if not isinstance(value, str) or not 40 <= len(value) <= 60:
         raise BadMessage("not a peer id")
     _verify_key(value)
@@ -96,7 +96,7 @@ def decode_peer_id_untrusted(value: object) -> PeerId:
 
 
 def verify_untrusted(peer: PeerId, message: bytes, signature: bytes) -> None:
-    """Returns if `signature` of `message` is by `peer`. Raises BadMessage."""
+    """Raise BadMessage unless `signature` is a valid signature of `message` by `peer`."""
     key = _verify_key(peer)
     try:
         key.verify(message, signature)

@@ -1,4 +1,4 @@
-"""The Merkle clock as a library: a whole clock in memory, for people who use it without a daemon."""
+"""An in-memory Merkle clock for use as a library, without a daemon."""
 
 from collections.abc import Iterable, Mapping
 from typing import cast
@@ -13,10 +13,10 @@ from coterie_protocols.identity import PeerId, SigningKey
 
 
 class MerkleClock:
-    """A whole clock in memory, for use as a library: append, merge, verify, and a form to keep it in.
+    """A complete in-memory clock that can be appended to, merged, verified and serialized.
 
     >>> clock = MerkleClock.found(key, "home", nonce, time_ms)      # doctest: +SKIP
-    >>> clock.append(key, [Cancel(run, "why")], time_ms)            # doctest: +SKIP
+    >>> clock.append(key, [Cancel(run, "obsolete")], time_ms)       # doctest: +SKIP
     """
 
     def __init__(self, coterie: Cid) -> None:
@@ -25,7 +25,7 @@ class MerkleClock:
 
     @classmethod
     def found(cls, key: SigningKey, name: str, nonce: bytes, time_ms: int) -> "MerkleClock":
-        """A new coterie's clock."""
+        """Create a coterie and return its clock, which contains only the genesis."""
         genesis = found_coterie(key, name, nonce, time_ms)
         clock = cls(genesis.cid)
         clock.insert(genesis)
@@ -33,12 +33,12 @@ class MerkleClock:
 
     @property
     def coterie(self) -> Cid:
-        """The coterie's id."""
+        """The coterie id."""
         return self._clock.coterie
 
     @property
     def causality(self) -> Clock:
-        """The causal order of its events, as `scheduling.state.State` needs it."""
+        """The causal order of the events, in the form that `scheduling.state.State` requires."""
         return self._clock
 
     @property
@@ -48,12 +48,12 @@ class MerkleClock:
 
     @property
     def frontier(self) -> Frontier:
-        """Per author, the last event."""
+        """The last event of each author."""
         return dict(self._clock.frontier)
 
     @property
     def fingerprint(self) -> bytes:
-        """Tells the set of events; equal sets, equal fingerprints."""
+        """A hash of the set of events. Clocks with the same events have the same fingerprint."""
         return self._clock.fingerprint
 
     @property
@@ -62,60 +62,60 @@ class MerkleClock:
         return tuple(self._events.values())
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of an event of this clock."""
+        """Return the header of an event, or None if the event is not in this clock."""
         event = self._events.get(cid)
         return None if event is None else event.header
 
     def event(self, cid: Cid) -> Event | None:
-        """An event of this clock."""
+        """Return an event, or None if it is not in this clock."""
         return self._events.get(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's events whose numbers are greater than `after`, up to `until`."""
-        own = (event for event in self._events.values() if event.header.author == author)
-        return (event_digest(event.cid) for event in own if after < event.header.seq <= until)
+        """Return the hashes of an author's events with `after < seq <= until`."""
+        authored = (event for event in self._events.values() if event.header.author == author)
+        return (event_digest(event.cid) for event in authored if after < event.header.seq <= until)
 
     def append(self, key: SigningKey, ops: Iterable[Op], time_ms: int) -> Event:
-        """Writes the next event of a member over the present heads."""
+        """Create and insert a member's next event, with the current heads as parents."""
         event = self._clock.write(key, tuple(ops), time_ms)
         self._events[event.cid] = event
         return event
 
     def insert(self, event: Event) -> list[Event]:
-        """Inserts an event from elsewhere; returns what became known by it. Raises BadMessage."""
+        """Insert a received event, and return all events inserted as a result. Raise BadMessage if it is invalid."""
         inserted = self._clock.insert(event)
-        self._events.update((each.cid, each) for each in inserted)
+        self._events.update((new_event.cid, new_event) for new_event in inserted)
         return inserted
 
     def merge(self, other: "MerkleClock") -> int:
-        """Takes over what `other` knows and this one does not; returns how many events that were."""
+        """Insert the events of `other` that this clock lacks, and return their number."""
         return sum(len(self.insert(event)) for event in other.events)
 
     def verify(self) -> None:
-        """Checks every event again from its bytes: signature, CID, causality. Raises BadMessage at the first fault."""
-        again = MerkleClock(self.coterie)
+        """Verify the signature, CID and causal order of every event again. Raise BadMessage on the first error."""
+        rebuilt = MerkleClock(self.coterie)
         for event in self.events:
-            if not again.insert(decode_event_untrusted(event.data)):
-                raise BadMessage(f"event {event.cid} stands before its parents")
-        if again.fingerprint != self.fingerprint:
+            if not rebuilt.insert(decode_event_untrusted(event.data)):
+                raise BadMessage(f"event {event.cid} precedes its parents")
+        if rebuilt.fingerprint != self.fingerprint:
             raise BadMessage("the fingerprint does not match the events")
 
     def to_dict(self) -> dict[str, object]:
-        """A form for JSON: the coterie and the events' bytes in hex, parents first."""
+        """Return a JSON-serializable dictionary with the coterie id and the hex-encoded events, parents first."""
         return {"coterie": self.coterie, "events": [event.data.hex() for event in self.events]}
 
     @classmethod
     def from_dict(cls, value: Mapping[str, object]) -> "MerkleClock":
-        """The clock that `to_dict` described, every event verified. Raises BadMessage."""
+        """Rebuild a clock from the result of `to_dict`, verifying every event. Raise BadMessage if it is invalid."""
         coterie, events = value.get("coterie"), value.get("events")
         if not isinstance(coterie, str) or not isinstance(events, list):
-            raise BadMessage("not a clock")
+            raise BadMessage("not a serialized clock")
         clock = cls(Cid(coterie))
         for text in cast(list[object], events):
             try:
                 data = bytes.fromhex(cast(str, text))
             except (TypeError, ValueError):
-                raise BadMessage("an event is not hex") from None
+                raise BadMessage("an event is not valid hex") from None
             if not clock.insert(decode_event_untrusted(data)):
-                raise BadMessage("an event stands before its parents, or twice")
+                raise BadMessage("an event is duplicated or precedes its parents")
         return clock

@@ -1,14 +1,14 @@
-"""The ids, outcomes and limits that events, workflows and runs share.
+"""Identifiers, statuses and limits shared by events, workflows and runs.
 
-They stand here so that who only names them need not load the clock: `coterie workflow run` has none.
+They are defined separately so that code such as `coterie workflow run` can use them without importing the clock.
 """
 
 from typing import Final, Literal, NewType
 
 Cid = NewType("Cid", str)
-"""A CIDv1 as base32 text, `bafyrei…` for events, `bafkrei…` or `bafybei…` for blobs."""
+"""A CIDv1 in base32: `bafyrei…` for events, and `bafkrei…` or `bafybei…` for blobs."""
 PeerId = NewType("PeerId", str)
-"""`12D3KooW…`: names a peer and holds its Ed25519 public key."""
+"""A libp2p peer id (`12D3KooW…`), which contains the peer's Ed25519 public key."""
 RunId = NewType("RunId", str)
 
 Status = Literal["success", "failure", "cancelled", "skipped"]
@@ -24,4 +24,4 @@ PENDING_MAX: Final = 100
 MS_MAX: Final = 2**53
 
 OFFLINE_LABEL: Final = "offline"
-"""A job that names it in `runs-on` has no network. Only peers that can keep to it offer the label."""
+"""A job with this label in `runs-on` has no network access. Only peers that can enforce this offer the label."""

@@ -1,4 +1,7 @@
-"""The policy of one machine's owner, and the verdict on a task. Every peer comes to the same one."""
+"""Policies, with which the owner of a machine restricts the tasks that it executes.
+
+All peers evaluate a policy identically.
+"""
 
 import re
 from collections.abc import Callable, Iterable
@@ -15,23 +18,24 @@ if TYPE_CHECKING:
     from coterie_protocols.encoding import Value
 
 NAMES_MAX: Final = 64
-"""The number of names in a key of a policy."""
+"""The maximum number of patterns in one allowlist."""
 POLICY_BYTES_MAX: Final = 3072
-"""The length for which an announcement has room, however much else there is to say."""
+"""The maximum encoded size of a policy. This much always fits into an announcement."""
 _FULL_COMMIT: Final = re.compile(r".*@([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
 _IMAGE_DIGEST: Final = re.compile(r".*@sha256:[0-9a-f]{64}", re.DOTALL)
 
 Names = tuple[str, ...] | None
-"""The names that a key allows, in which `*` stands for any text; None allows everything."""
+"""A list of allowed patterns, in which `*` matches any text. None allows everything."""
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The tasks that a machine serves. A key that is not set allows everything.
+    """The tasks that a machine is willing to execute. A field that is not set allows everything.
 
-    `submitters` are peer ids, `repositories` are host/owner/name and `actions` owner/name@ref, both in lower case up to
-    the ref. A task fits `labels` if it asks for one of them, and `tags` if it has one of them. `pinned` allows only
-    actions that name a full commit, and `network` none only jobs that do without a network.
+    `submitters` are peer ids. `repositories` have the form host/owner/name and `actions` the form owner/name@ref, both
+    lowercase except for the ref. A task satisfies `labels` if it requests at least one of them, and `tags` if it has at
+    least one of them. `pinned` allows only actions that are pinned to a full commit hash. If `network` is `none`, only
+    jobs without network access are allowed.
     """
 
     submitters: Names = None
@@ -49,21 +53,21 @@ EVERYTHING: Final = Policy()
 
 
 class NotServed(UserError):
-    """The policy of this machine refuses a task that it has claimed: another one has to run it."""
+    """This machine's policy denies a task that it has claimed, so another machine must execute the task."""
 
     code = "not-served"
 
-    def __init__(self, why: str) -> None:
-        super().__init__(f"the policy of this machine refuses it: {why}", "see: coterie policy check --help")
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"denied by this machine's policy: {reason}", "see: coterie policy check --help")
 
 
 @dataclass(frozen=True, slots=True)
 class TaskFacts:
-    """The facts about a task before it runs, spelt as in a policy. An empty text, or None, is not known.
+    """The properties of a task that policies check before it runs. An empty string or None means unknown.
 
-    `owners` are who submitted it and, where a registered workflow started by itself, who registered that. A task
-    without `steps` only evaluates expressions, so it has no labels and needs no network. One `for_worker` goes to a
-    program that the owner of the machine runs: only the keys about who submits what are for it.
+    `owners` has the submitter and, for an automatically started run, the member that registered the workflow. A task
+    without `steps` only evaluates expressions, so it has no labels and needs no network. A task that is `for_worker`
+    goes to a program that the machine's owner runs, so only `submitters` and `events` apply to it.
     """
 
     owners: tuple[PeerId, ...]
@@ -77,54 +81,58 @@ class TaskFacts:
     tags: tuple[str, ...] = ()
 
 
-@lru_cache(maxsize=8192)  # the scheduler asks for every waiting task again and again
+@lru_cache(maxsize=8192)  # the scheduler checks every waiting task repeatedly
 def refusal(policy: Policy, facts: TaskFacts) -> str:
-    """Why a machine with this policy does not run a task, in words for people; empty where it does."""
-    judges = (_submitter, _event) if facts.for_worker else _JUDGES
-    return next(filter(None, (judge(policy, facts) for judge in judges)), "")
+    """Return a human-readable reason why the policy denies the task, or an empty string if it allows the task."""
+    checks = (_submitter, _event) if facts.for_worker else _JUDGES
+    return next(filter(None, (check(policy, facts) for check in checks)), "")
 
 
 def allows_found(allowed: Iterable[str], repository: str, ref: str, default_branch: str) -> bool:
-    """May the workflows on `ref` of a repository that was found run here by themselves?
+    """Return whether the workflows on `ref` of a discovered repository may run automatically on this machine.
 
-    `allowed` has patterns like `github.com/acme/app@main`; the ref may be written in full, and without one only the
-    default branch is meant. `repository` has its host and is in lower case.
+    `allowed` has patterns such as `github.com/acme/app@main`. The ref may be short or fully qualified; a pattern
+    without a ref matches only the default branch. `repository` must be lowercase and include the host.
     """
-    short = ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
+    short_ref = ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
     for pattern in allowed:
-        name, at, wanted = pattern.partition("@")
-        is_ref = fits(wanted, short) or fits(wanted, ref) if at else ref == f"refs/heads/{default_branch}"
-        if is_ref and fits(name, repository):
+        repository_pattern, separator, ref_pattern = pattern.partition("@")
+        ref_matches = (
+            fits(ref_pattern, short_ref) or fits(ref_pattern, ref)
+            if separator
+            else ref == f"refs/heads/{default_branch}"
+        )
+        if ref_matches and fits(repository_pattern, repository):
             return True
     return False
 
 
 def fits(pattern: str, text: str) -> bool:
-    """Is it what the pattern names? Takes linear time: the patterns of others are judged here too."""
+    """Return whether `text` matches `pattern`. This takes linear time, because patterns also come from other peers."""
     if "*" not in pattern:
         return text == pattern
     first, *middle, last = pattern.split("*")
     if not text.startswith(first) or not text.endswith(last):
         return False
-    at, end = len(first), len(text) - len(last)
+    position, end = len(first), len(text) - len(last)
     for part in middle:
-        found = text.find(part, at, max(at, end))
-        if found < 0:
+        index = text.find(part, position, max(position, end))
+        if index < 0:
             return False
-        at = found + len(part)
-    return at <= end
+        position = index + len(part)
+    return position <= end
 
 
 def _submitter(policy: Policy, facts: TaskFacts) -> str:
-    refused = [owner for owner in facts.owners if _lacks(policy.submitters, owner)]
-    if not refused:
+    denied = [owner for owner in facts.owners if _lacks(policy.submitters, owner)]
+    if not denied:
         return ""
-    who = "its submitter" if refused[0] == facts.owners[0] else "the member that registered its workflow"
-    return f"{who} is not among `submitters`"
+    subject = "its submitter" if denied[0] == facts.owners[0] else "the member that registered its workflow"
+    return f"{subject} is not allowed by `submitters`"
 
 
 def _event(policy: Policy, facts: TaskFacts) -> str:
-    return f"the event {facts.event} is not among `events`" if _lacks(policy.events, facts.event) else ""
+    return f"the event {facts.event} is not allowed by `events`" if _lacks(policy.events, facts.event) else ""
 
 
 def _repository(policy: Policy, facts: TaskFacts) -> str:
@@ -135,26 +143,28 @@ def _ref(policy: Policy, facts: TaskFacts) -> str:
     return _place("ref", "refs", policy.refs, facts.ref)
 
 
-def _place(what: str, key: str, allowed: Names, known: str) -> str:
-    if allowed is not None and not known:
-        return f"its {what} is not known, and `{key}` is set"
-    return f"the {what} {known} is not among `{key}`" if _lacks(allowed, known) else ""
+def _place(subject: str, key: str, allowed: Names, value: str) -> str:
+    if allowed is not None and not value:
+        return f"its {subject} is unknown, and `{key}` is set"
+    return f"the {subject} {value} is not allowed by `{key}`" if _lacks(allowed, value) else ""
 
 
 def _actions(policy: Policy, facts: TaskFacts) -> str:
     if policy.actions is None and not policy.pinned:
         return ""
     if facts.actions is None:
-        return f"its actions are not known, and `{'pinned' if policy.actions is None else 'actions'}` is set"
+        return f"its actions are unknown, and `{'pinned' if policy.actions is None else 'actions'}` is set"
     return next(filter(None, (action_refusal(policy, action) for action in facts.actions)), "")
 
 
 def action_refusal(policy: Policy, action: str) -> str:
-    """The reason why a policy refuses an action that turns up only while a job runs; empty where it does not."""
+    """Return the reason why the policy denies an action, or an empty string. Also used for actions found at run
+    time.
+    """
     if _lacks(policy.actions, action):
-        return f"the action {action} is not among `actions`"
+        return f"the action {action} is not allowed by `actions`"
     if policy.pinned and not _is_pinned(action):
-        return f"the action {action} names no full commit, and `pinned` is set"
+        return f"the action {action} is not pinned to a full commit hash, and `pinned` is set"
     return ""
 
 
@@ -165,19 +175,19 @@ def _is_pinned(action: str) -> bool:
 def _labels(policy: Policy, facts: TaskFacts) -> str:
     if policy.labels is None or not facts.steps or any(not _lacks(policy.labels, label) for label in facts.labels):
         return ""
-    return f"it asks for none of `labels`: {', '.join(policy.labels)}"
+    return f"it requests none of the allowed `labels`: {', '.join(policy.labels)}"
 
 
 def _tags(policy: Policy, facts: TaskFacts) -> str:
     if policy.tags is None or any(not _lacks(policy.tags, tag) for tag in facts.tags):
         return ""
-    return f"it has none of `tags`: {', '.join(policy.tags)}"
+    return f"it has none of the allowed `tags`: {', '.join(policy.tags)}"
 
 
 def _network(policy: Policy, facts: TaskFacts) -> str:
     if policy.network == "any" or not facts.steps or OFFLINE_LABEL in facts.labels:
         return ""
-    return f"it does not ask for the label {OFFLINE_LABEL}, and `network` is none"
+    return f"it does not request the label {OFFLINE_LABEL}, and `network` is none"
 
 
 def _lacks(allowed: Names, name: str) -> bool:
@@ -197,32 +207,32 @@ _JUDGES: Final[tuple[Callable[[Policy, TaskFacts], str], ...]] = (
 
 
 def policy_to_value(policy: Policy) -> "dict[str, Value]":
-    """The policy as it travels: the keys that are set."""
-    usual = asdict(EVERYTHING)
+    """Return the wire representation of a policy, which contains only the fields that are set."""
+    defaults = asdict(EVERYTHING)
     return {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in asdict(policy).items()
-        if value != usual[key]
+        if value != defaults[key]
     }
 
 
 def policy_untrusted(value: object) -> Policy:
-    """The policy that a decoded map holds; keys of later versions are passed over. Raises BadMessage."""
-    f = Fields(value, "policy")
+    """Parse a policy from a decoded map, ignoring unknown keys. Raise BadMessage if it is malformed."""
+    fields = Fields(value, "policy")
 
     def names(key: str) -> Names:
-        return f.texts(key, NAMES_MAX) if f.has(key) else None
+        return fields.texts(key, NAMES_MAX) if fields.has(key) else None
 
     return Policy(
         submitters=names("submitters"),
         repositories=names("repositories"),
         refs=names("refs"),
         actions=names("actions"),
-        pinned=f.has("pinned") and f.flag("pinned"),
+        pinned=fields.has("pinned") and fields.flag("pinned"),
         labels=names("labels"),
         events=names("events"),
         tags=names("tags"),
-        network=cast(Literal["any", "none"], f.choice("network", frozenset({"any", "none"})))
-        if f.has("network")
+        network=cast(Literal["any", "none"], fields.choice("network", frozenset({"any", "none"})))
+        if fields.has("network")
         else "any",
     )

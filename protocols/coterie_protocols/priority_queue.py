@@ -1,4 +1,4 @@
-"""The ready tasks of one peer, the most urgent first, none of them waiting for ever."""
+"""A priority queue for a peer's ready tasks, with aging to prevent starvation."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -7,33 +7,29 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from coterie_protocols.fibonacci_heap import FibonacciHeap, Node
 
 PRIORITY_CRITICAL: Final = 1.0
-"""Ageing makes no task more urgent than this."""
+"""The most urgent priority that a task can reach through aging."""
 QUEUE_MAX: Final = 100_000
 AGEING_S: Final = 60.0
 
 
 class TaskId(Protocol):
-    """The name of a task: hashable, unique, and comparable, so that equal priorities have one order everywhere."""
+    """A unique, hashable task identifier. It is comparable so that all peers order equal priorities identically."""
 
-    def __hash__(self) -> int:
-        """As of any key of a dictionary."""
-        ...
+    def __hash__(self) -> int: ...
 
-    def __lt__(self, other: Any, /) -> bool:
-        """Does this come first?"""
-        ...
+    def __lt__(self, other: Any, /) -> bool: ...
 
 
 T = TypeVar("T", bound=TaskId)
 
 
 class QueueFull(Exception):
-    """The queue holds `queue_max` tasks; whoever pushes keeps the task and comes back when there is room."""
+    """The queue already holds `queue_max` tasks. The caller should retry when there is capacity."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadyTask(Generic[T]):
-    """A task in the queue. `priority` is as submitted, `aged` as it counts now; lower is sooner."""
+    """A queued task. `priority` is the submitted priority and `aged` is the current one. Lower values come first."""
 
     task: T
     priority: float
@@ -43,7 +39,7 @@ class ReadyTask(Generic[T]):
 
 @dataclass(slots=True)
 class _Entry(Generic[T]):
-    """`due` is the node in the heap of coming improvements, None once the task has become critical."""
+    """The internal state of a queued task. `due` is its node in the aging heap, or None once the task is critical."""
 
     priority: float
     since: float
@@ -53,11 +49,11 @@ class _Entry(Generic[T]):
 
 
 class WorkflowPriorityQueue(Generic[T]):
-    """Ready tasks in the order of (aged priority, Lamport time of the submission, task id); lower is sooner.
+    """Ready tasks in ascending order of (aged priority, Lamport time of the submission, task id).
 
-    A task that has waited w seconds counts as max(1.0, priority − ⌊w / ageing_s⌋), and one submitted below 1.0 as
-    it was submitted. Whole steps: a task moves a few times in its life, and the outcome depends on `now` alone, not
-    on how often `age` is called. The times are monotonic seconds.
+    After waiting w seconds, a task has the priority max(1.0, priority − ⌊w / ageing_s⌋). A priority below 1.0 does not
+    change. Aging uses whole steps, so a task moves only a few times, and the result depends only on `now`, not on how
+    often `age` is called. Times are in monotonic seconds.
     """
 
     def __init__(self, ageing_s: float = AGEING_S, queue_max: int = QUEUE_MAX) -> None:
@@ -76,37 +72,40 @@ class WorkflowPriorityQueue(Generic[T]):
         return task in self._entries
 
     def __iter__(self) -> Iterator[ReadyTask[T]]:
-        """All tasks as they stand now, in their order; O(n log n), for those who look."""
+        """Iterate over a snapshot of all tasks in order. This takes O(n log n) and is meant for inspection."""
         return iter([_view(entry) for entry in sorted(self._entries.values(), key=lambda entry: entry.node.key)])
 
     def push(self, task: T, priority: float, lamport: int, now: float) -> None:
-        """Adds a task that became ready at `now`. Raises ValueError if it is there already, QueueFull."""
+        """Add a task that became ready at `now`.
+
+        Raise ValueError if the task is already queued, and QueueFull if the queue is full.
+        """
         if task in self._entries:
-            raise ValueError(f"{task!r} is queued already")
+            raise ValueError(f"{task!r} is already queued")
         if len(self._entries) >= self._queue_max:
-            raise QueueFull(f"{self._queue_max} tasks are queued")
+            raise QueueFull(f"the queue is full ({self._queue_max} tasks)")
         entry = _Entry(priority, now, 0, self._ready.insert((priority, lamport, task), task), None)
         self._entries[task] = entry
         self._schedule(entry)
 
     def peek(self) -> ReadyTask[T]:
-        """The most urgent task. Raises IndexError if there is none."""
+        """Return the most urgent task. Raise IndexError if the queue is empty."""
         return _view(self._entries[self._ready.minimum().value])
 
     def pop(self) -> ReadyTask[T]:
-        """Removes the most urgent task. Raises IndexError if there is none."""
+        """Remove and return the most urgent task. Raise IndexError if the queue is empty."""
         entry = self._entries.pop(self._ready.extract_min().value)
         self._unschedule(entry)
         return _view(entry)
 
     def remove(self, task: T) -> None:
-        """Removes a task wherever it stands. Raises KeyError if it is not queued."""
+        """Remove a task. Raise KeyError if it is not queued."""
         entry = self._entries.pop(task)
         self._ready.delete(entry.node)
         self._unschedule(entry)
 
     def reprioritise(self, task: T, priority: float) -> None:
-        """Gives a task another priority, better or worse; its waiting counts on. Raises KeyError if not queued."""
+        """Change the priority of a task, keeping its waiting time. Raise KeyError if it is not queued."""
         entry = self._entries[task]
         entry.priority = priority
         self._unschedule(entry)
@@ -114,7 +113,7 @@ class WorkflowPriorityQueue(Generic[T]):
         self._schedule(entry)
 
     def age(self, now: float) -> int:
-        """Lets those move up that have waited long enough; returns how many did."""
+        """Promote the tasks that have waited long enough, and return their number."""
         moved = 0
         while len(self._due) and self._due.minimum().key[0] <= now:
             entry = self._entries[self._due.extract_min().value]
@@ -126,7 +125,7 @@ class WorkflowPriorityQueue(Generic[T]):
         return moved
 
     def ages_at(self) -> float:
-        """The time at which `age` has something to do next, infinity if never."""
+        """Return the time at which `age` next has a task to promote, or infinity if there is none."""
         return self._due.minimum().key[0] if len(self._due) else float("inf")
 
     def _move(self, entry: _Entry[T]) -> None:
@@ -140,8 +139,8 @@ class WorkflowPriorityQueue(Generic[T]):
 
     def _schedule(self, entry: _Entry[T]) -> None:
         if entry.node.key[0] > PRIORITY_CRITICAL:
-            at = entry.since + (entry.steps + 1) * self._ageing_s
-            entry.due = self._due.insert((at, entry.node.value), entry.node.value)
+            due_at = entry.since + (entry.steps + 1) * self._ageing_s
+            entry.due = self._due.insert((due_at, entry.node.value), entry.node.value)
 
     def _unschedule(self, entry: _Entry[T]) -> None:
         if entry.due is not None:
@@ -149,9 +148,9 @@ class WorkflowPriorityQueue(Generic[T]):
             entry.due = None
 
 
-def aged_priority(priority: float, waited_s: float, ageing_s: float = AGEING_S) -> float:
-    """The priority that a task has after so many seconds in a queue."""
-    return _aged(priority, int(max(waited_s, 0.0) // ageing_s))
+def aged_priority(priority: float, waited_s: float, aging_s: float = AGEING_S) -> float:
+    """Return the priority of a task that has been queued for `waited_s` seconds."""
+    return _aged(priority, int(max(waited_s, 0.0) // aging_s))
 
 
 def _aged(priority: float, steps: int) -> float:

@@ -1,4 +1,4 @@
-"""The results of jobs, for those that need them: those of several as one."""
+"""Job results as seen by dependent jobs, and the merging of several results into one."""
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
@@ -9,7 +9,9 @@ from coterie_protocols.names import Cid, PeerId, Status
 
 @dataclass(frozen=True, slots=True)
 class KeptOutput:
-    """An output that is too long for the clock: `blob` has it with the steps of `task`, and `peer` has the blob."""
+    """A reference to an output that is too large for the clock. It is in `blob`, the step results of `task`, on
+    `peer`.
+    """
 
     blob: Cid
     task: str
@@ -18,7 +20,7 @@ class KeptOutput:
 
 @dataclass(frozen=True, slots=True)
 class NeedResult:
-    """The result of a needed job, as the `needs` context shows it. `kept` tells where its long outputs are."""
+    """The result of a dependency, as shown in the `needs` context. `large_outputs` locates outputs stored in blobs."""
 
     result: Status
     outputs: Mapping[str, str]
@@ -26,27 +28,29 @@ class NeedResult:
 
 
 def worst(results: AbstractSet[Status | None]) -> Status:
-    """The result that stands for several."""
+    """Return the worst of several statuses. The result is `skipped` only if all of them are."""
     if results == {"skipped"}:
         return "skipped"
     return "failure" if "failure" in results else "cancelled" if "cancelled" in results else "success"
 
 
 def matrix_result(results: AbstractSet[Status | None], outputs: Iterable[Mapping[str, str]]) -> NeedResult:
-    """The worst result, and the outputs of all: `outputs` come in the order in which the jobs ended, and the last one
-    that is not empty counts."""
+    """Return the worst status and the merged outputs of a matrix.
+
+    `outputs` must be in the order in which the jobs finished. For each name, the last non-empty value wins.
+    """
     merged: dict[str, str] = {}
-    for each in outputs:
-        merged.update({name: value for name, value in each.items() if value or name not in merged})
+    for job_outputs in outputs:
+        merged.update({name: value for name, value in job_outputs.items() if value or name not in merged})
     return NeedResult(worst(results), merged)
 
 
-def with_dependents(chosen: Iterable[str], dependents: Callable[[str], Iterable[str]]) -> set[str]:
-    """The tasks that run again if `chosen` do: they, and all that depends on them, directly or not."""
-    again, pending = set[str](), list(chosen)
+def with_dependents(selected: Iterable[str], dependents: Callable[[str], Iterable[str]]) -> set[str]:
+    """Return the tasks in `selected` together with all their direct and indirect dependents."""
+    closure, pending = set[str](), list(selected)
     while pending:
-        each = pending.pop()
-        if each not in again:
-            again.add(each)
-            pending.extend(dependents(each))
-    return again
+        task = pending.pop()
+        if task not in closure:
+            closure.add(task)
+            pending.extend(dependents(task))
+    return closure

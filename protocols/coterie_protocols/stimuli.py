@@ -1,4 +1,4 @@
-"""The stimuli of a replica. With `effects`, these are all messages between core and shell."""
+"""The stimuli (inputs) of a replica. Together with `effects`, they form the interface to the I/O layer."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -26,7 +26,7 @@ from coterie_protocols.sync.messages import MemberUsage
 
 @dataclass(frozen=True, slots=True)
 class Instant:
-    """The time of a stimulus: monotonic seconds for all deadlines, Unix milliseconds for people and schedules."""
+    """The time of a stimulus: monotonic seconds for deadlines, and Unix milliseconds for display and schedules."""
 
     monotonic: float
     wall_ms: int
@@ -34,28 +34,28 @@ class Instant:
 
 @dataclass(frozen=True, slots=True)
 class PeerConnected:
-    """A verified connection to `peer` stands."""
+    """An authenticated connection to `peer` was established."""
 
     peer: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class PeerDisconnected:
-    """The last connection to `peer` is gone."""
+    """The last connection to `peer` was closed."""
 
     peer: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class AcquaintanceMade:
-    """The connected `peer` has proved that it knows the coterie's id, which only members can tell."""
+    """The connected `peer` has proved in the membership handshake that it knows the secret coterie id."""
 
     peer: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class FrameReceived:
-    """Bytes came on a stream from `peer`, unchecked, save the signatures of the events that `signed` names."""
+    """A frame arrived from `peer`. It is unvalidated, except for the event signatures listed in `verified`."""
 
     peer: PeerId
     data: bytes
@@ -64,7 +64,7 @@ class FrameReceived:
 
 @dataclass(frozen=True, slots=True)
 class GossipReceived:
-    """An announcement signed by `peer` came by gossip; its content is unchecked."""
+    """An announcement signed by `peer` arrived over gossipsub. Its content is unvalidated."""
 
     peer: PeerId
     data: bytes
@@ -72,14 +72,14 @@ class GossipReceived:
 
 @dataclass(frozen=True, slots=True)
 class AddressesChanged:
-    """Others can reach this peer at these multiaddrs from now on, best first."""
+    """This peer is now reachable at these multiaddrs, in order of preference."""
 
     addresses: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class RunSubmitted:
-    """The user asks for a run; answered by `Answer(request, …)`."""
+    """The user submitted a run. The replica responds with a `Reply`."""
 
     request: int
     submit: Submit
@@ -87,7 +87,7 @@ class RunSubmitted:
 
 @dataclass(frozen=True, slots=True)
 class RunCancelled:
-    """The user asks to stop a run; answered by `Answer(request, …)`."""
+    """The user cancelled a run. The replica responds with a `Reply`."""
 
     request: int
     run: RunId
@@ -96,7 +96,7 @@ class RunCancelled:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalDecided:
-    """The user approves a task that waits for that, or with `reject` fails it; answered by `Answer(request, …)`."""
+    """The user approved a waiting task or, with `reject`, rejected it. The replica responds with a `Reply`."""
 
     request: int
     run: RunId
@@ -107,7 +107,7 @@ class ApprovalDecided:
 
 @dataclass(frozen=True, slots=True)
 class RegistrationChanged:
-    """The user registers a workflow or removes its registration; answered by `Answer(request, None)`."""
+    """The user registered or unregistered a workflow. The replica responds with a `Reply`."""
 
     request: int
     op: Register | Unregister
@@ -115,7 +115,7 @@ class RegistrationChanged:
 
 @dataclass(frozen=True, slots=True)
 class NoteMade:
-    """This machine notes something for the other members; answered by `Answer(request, None)`."""
+    """This machine wrote a note for the other members. The replica responds with a `Reply`."""
 
     request: int
     note: Note
@@ -123,9 +123,9 @@ class NoteMade:
 
 @dataclass(frozen=True, slots=True)
 class RemovalAsked:
-    """The user removes a member, or this machine leaves; answered by `Answer(request, None)`.
+    """The user removed a member, or this machine is leaving. The replica responds with a `Reply`.
 
-    From the event `since` on nothing of the member counts; without it all that is known here does.
+    The member's events from `since` onward lose their effect. Without `since`, all its known events stay effective.
     """
 
     request: int
@@ -136,7 +136,7 @@ class RemovalAsked:
 
 @dataclass(frozen=True, slots=True)
 class RolesAsked:
-    """The user gives a member other roles; answered by `Answer(request, None)`."""
+    """The user changed the roles of a member. The replica responds with a `Reply`."""
 
     request: int
     member: PeerId
@@ -145,7 +145,7 @@ class RolesAsked:
 
 @dataclass(frozen=True, slots=True)
 class HeirNamed:
-    """The user names the admin that comes right behind this one; answered by `Answer(request, None)`."""
+    """The user chose the admin that ranks directly after this one. The replica responds with a `Reply`."""
 
     request: int
     member: PeerId
@@ -153,9 +153,9 @@ class HeirNamed:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryKeyMade:
-    """The user keeps an invitation for the key `invite`: who joins by it comes right before this admin.
+    """The user created a recovery invitation. A peer that joins with the key `invite` outranks this admin.
 
-    Answered by `Answer(request, None)`.
+    The replica responds with a `Reply`.
     """
 
     request: int
@@ -164,9 +164,9 @@ class RecoveryKeyMade:
 
 @dataclass(frozen=True, slots=True)
 class DrainAsked:
-    """The user has a member, maybe this one, take nothing new (`on`), or work again.
+    """The user wants a member, possibly this one, to stop accepting new work (`on`) or to resume.
 
-    With `keep` that outlasts a restart of its daemon. Answered by `Answer(request, None)`.
+    If `persistent` is set, the setting survives a restart of the member's daemon. The replica responds with a `Reply`.
     """
 
     request: int
@@ -177,7 +177,7 @@ class DrainAsked:
 
 @dataclass(frozen=True, slots=True)
 class OccasionPassed:
-    """The filters of a registered workflow exclude an occasion (`StartWorkflow`)."""
+    """The filters of a registered workflow exclude a trigger (see `StartWorkflow`)."""
 
     occasion: Occasion
 
@@ -191,7 +191,10 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class TaskResult:
-    """The end of an attempt on this machine. Times are Unix milliseconds. `cells` are those of a deferred task."""
+    """The result of an attempt on this machine.
+
+    Times are in Unix milliseconds. `combinations` has the matrix combinations of a deferred task.
+    """
 
     status: Status
     outputs: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -208,9 +211,10 @@ class TaskResult:
 
 @dataclass(frozen=True, slots=True)
 class TaskEnded:
-    """The runner ended the attempt that `claim` stands for. `result` is None when it was stopped unfinished.
+    """The runner finished the attempt that belongs to `claim`. `result` is None if the attempt was stopped early.
 
-    With `unfit` this peer can run nothing of that run, as when it cannot open its secrets: it leaves it to others.
+    `ineligible` means that this peer cannot execute any task of the run, for example because it cannot decrypt the
+    secrets, and leaves the run to other peers.
     """
 
     run: RunId
@@ -223,9 +227,9 @@ class TaskEnded:
 
 @dataclass(frozen=True, slots=True)
 class WorkerWaits:
-    """A worker asks for a task with some of these tags; answered by `Answer(request, None)`, and later by `StartTask`.
+    """A worker is waiting for a task with some of these tags. `worker` is a number that is never reused.
 
-    `worker` is a number that no other one has had.
+    The replica responds with a `Reply`, and later with `StartTask`.
     """
 
     request: int
@@ -235,32 +239,35 @@ class WorkerWaits:
 
 @dataclass(frozen=True, slots=True)
 class WorkerLeft:
-    """A worker no longer waits for a task."""
+    """A worker has stopped waiting for a task."""
 
     worker: int
 
 
 @dataclass(frozen=True, slots=True)
 class RoomChanged:
-    """These members have used up their room on this disk, and no others."""
+    """The set of members that have reached their disk quota on this machine has changed. `reached` lists all of
+    them.
+    """
 
     reached: tuple[MemberUsage, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StopBegan:
-    """The daemon is about to exit: claim nothing more, and release what runs or, with `finish`, let it end."""
+    """The daemon is shutting down. Stop claiming, and release the running tasks or, with `finish`, let them finish."""
 
     finish: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryAged:
-    """The number of the last event of each author that this machine knew some time ago.
+    """The `seq` of each author's last event that this machine had at two times in the past (Unix milliseconds).
 
-    `known` is from a week ago, `known_ms`: what came since it never forgets, whoever says so. `old` is from `old_ms`
-    (Unix milliseconds), as long ago as it wants to remember, and `old_lamport` the greatest Lamport time of that. A
-    machine that wants to remember all has no `old`. `branches` are the authors of whose logs a shorter branch went on.
+    `safe_horizon` is from `safe_ms`, a week ago. Events received after that are never pruned, whatever a checkpoint
+    says. `retention_horizon` is from `retention_ms`, the start of the retention period, and `retention_lamport` is its
+    greatest Lamport time. It is empty if the machine retains everything. `forked_authors` are the authors that have
+    extended a shorter branch of their log.
     """
 
     known: Mapping[PeerId, int]
@@ -273,7 +280,7 @@ class HistoryAged:
 
 @dataclass(frozen=True, slots=True)
 class DeadlineReached:
-    """The time that `Replica.deadline()` named has come."""
+    """The replica's next deadline has been reached."""
 
 
 Stimulus = (
