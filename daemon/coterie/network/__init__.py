@@ -1,4 +1,5 @@
-"""Finds, reaches and keeps peers over libp2p, behind the port `coterie.ports.network.Network`.
+"""Peer discovery and connectivity over libp2p, behind the `coterie.ports.network.Network` port.
 
-Only this room imports libp2p. It passes messages on, and judges none. docs/architecture.md lists its parts.
+Only this package imports libp2p. It delivers messages without interpreting them. See docs/architecture.md for its
+components.
 """

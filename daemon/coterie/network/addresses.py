@@ -1,4 +1,4 @@
-"""Multiaddrs: which may be listened on, which may be dialled, and which count when others tell them."""
+"""Multiaddr parsing and validation for listening, dialing and addresses received from other peers."""
 
 import errno
 import socket
@@ -16,24 +16,24 @@ from coterie_protocols.identity import PeerId
 
 _HOSTS: Final = frozenset({"ip4", "ip6", "dns", "dns4", "dns6"})
 _OVER_TCP: Final = frozenset({(), ("ws",), ("wss",), ("tls", "ws")})
-"""The protocols that may follow the port: none, or WebSocket, without and with TLS."""
+"""The protocols allowed after the TCP port: none, or WebSocket with or without TLS."""
 _WILDCARDS: Final = {"0.0.0.0": socket.AF_INET, "::": socket.AF_INET6}
 ADDRESS_CHARACTERS_MAX: Final = 300
 CIRCUIT: Final = "/p2p-circuit"
-"""Ends an address that leads through a relay: `/ip4/192.0.2.9/tcp/7411/p2p/<relay>/p2p-circuit`."""
+"""The suffix of a relayed address: `/ip4/192.0.2.9/tcp/7411/p2p/<relay>/p2p-circuit`."""
 
 ADDRESSES_MAX: Final = 8
-"""The addresses of one peer that are looked at, whoever tells them."""
+"""The maximum number of addresses considered per peer, from any source."""
 _ROUTED: Final = IPv6Network("2000::/3")
 
 
 def parts_of(text: str) -> list[str]:
-    """`/a/b/c` as [a, b, c]; an empty list if it does not begin with a slash."""
+    """Split `/a/b/c` into [a, b, c]. Return an empty list if there is no leading slash."""
     return text.split("/")[1:] if text.startswith("/") else []
 
 
 def dialable_untrusted(text: str, peer: PeerId) -> Multiaddr | None:
-    """The address that `text` spells, without its `/p2p/<id>`; None if we could not reach `peer` there."""
+    """Parse `text` and strip its `/p2p/<id>` suffix. Return None if `peer` cannot be dialed at that address."""
     if CIRCUIT in text:
         return _through_relay(text, peer)
     parts = parts_of(text) if len(text) <= ADDRESS_CHARACTERS_MAX else []
@@ -45,12 +45,12 @@ def dialable_untrusted(text: str, peer: PeerId) -> Multiaddr | None:
         return None
     try:
         return Multiaddr("/" + "/".join(parts))
-    except ValueError:  # what multiaddr raises for every text that it cannot parse
+    except ValueError:  # multiaddr raises ValueError for all unparsable input.
         return None
 
 
 def ip_of(address: str) -> IPv4Address | IPv6Address | None:
-    """The IP address that a multiaddr begins with, if it does."""
+    """Return the IP address at the start of a multiaddr, if any."""
     parts = parts_of(address)
     try:
         return ip_address(parts[1]) if len(parts) > 1 and parts[0] in ("ip4", "ip6") else None
@@ -59,21 +59,20 @@ def ip_of(address: str) -> IPv4Address | IPv6Address | None:
 
 
 def is_loopback(address: str) -> bool:
-    """Does the multiaddr lead back to the machine that dials it?"""
     ip = ip_of(address)
     return ip.is_loopback if ip else parts_of(address)[1:2] == ["localhost"]
 
 
 def own_networks() -> list[IPv4Network | IPv6Network]:
-    """The networks that this machine has an address in, as they are now."""
-    found = [
-        ip_interface(f"{each.address}/{prefix_bits}").network
-        for links in psutil.net_if_addrs().values()
-        for each in links
-        if each.family in _WILDCARDS.values() and "%" not in each.address and each.netmask
-        for prefix_bits in [_prefix_bits(each.netmask)]
+    """Return the current non-loopback networks in which this machine has an address."""
+    networks = [
+        ip_interface(f"{entry.address}/{prefix_bits}").network
+        for entries in psutil.net_if_addrs().values()
+        for entry in entries
+        if entry.family in _WILDCARDS.values() and "%" not in entry.address and entry.netmask
+        for prefix_bits in [_prefix_bits(entry.netmask)]
     ]
-    return [network for network in found if not network.is_loopback]
+    return [network for network in networks if not network.is_loopback]
 
 
 def _prefix_bits(netmask: str) -> int:
@@ -81,42 +80,42 @@ def _prefix_bits(netmask: str) -> int:
 
 
 def is_near(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
-    """Is the IP address this machine's own, or in one of its networks, where no gateway is between?"""
+    """Return whether `host` is a loopback address or belongs to one of `networks`, with no gateway in between."""
     ip = ip_address(host.partition("%")[0])
     return ip.is_loopback or any(ip in network for network in networks)
 
 
 def _through_relay(text: str, peer: PeerId) -> Multiaddr | None:
-    way, _, target = text.partition(CIRCUIT)
+    relay_address, _, target = text.partition(CIRCUIT)
     relay = relay_of(text)
-    direct = dialable_untrusted(way, relay)
+    direct = dialable_untrusted(relay_address, relay)
     if direct is None or relay == peer or target not in ("", f"/p2p/{peer}"):
         return None
     try:
         return Multiaddr(f"{direct}/p2p/{relay}{CIRCUIT}")
-    except ValueError:  # as above
+    except ValueError:  # Unparsable multiaddr.
         return None
 
 
 def relay_of(text: str) -> PeerId:
-    """The relay in an address with a `/p2p-circuit`."""
+    """Return the ID of the relay in a `/p2p-circuit` address."""
     return PeerId(text.partition(CIRCUIT)[0].rpartition("/p2p/")[2])
 
 
 def texts_untrusted(addresses: Iterable[bytes], count_max: int) -> list[str]:
-    """The first `count_max` multiaddrs of a message as text, without those that are none."""
-    texts: list[str] = []
+    """Decode the first `count_max` binary multiaddrs to strings, skipping invalid ones."""
+    decoded: list[str] = []
     for data in islice(addresses, count_max):
         try:
-            texts.append(str(Multiaddr(data)))
-        except Exception:  # noqa: BLE001, S112 - the library raises a dozen unrelated types for bytes that are no address
+            decoded.append(str(Multiaddr(data)))
+        except Exception:  # noqa: BLE001, S112 - multiaddr raises many unrelated types for invalid bytes
             continue
-    return texts
+    return decoded
 
 
-def listenable(texts: Iterable[str]) -> list[Multiaddr]:
-    """The addresses to listen on. Raises UserError for one that is not `/ip4|ip6/<address>/tcp/<port>[/ws]`."""
-    return [_listenable(text) for text in texts]
+def listenable(addresses: Iterable[str]) -> list[Multiaddr]:
+    """Parse listen addresses. Raise UserError unless each has the form `/ip4|ip6/<address>/tcp/<port>[/ws]`."""
+    return [_listenable(text) for text in addresses]
 
 
 def _listenable(text: str) -> Multiaddr:
@@ -126,14 +125,14 @@ def _listenable(text: str) -> Multiaddr:
             return Multiaddr(text)
     except (ValueError, IndexError):
         pass
-    raise UserError(f"Cannot listen on {text!r}.", "An address looks like /ip4/0.0.0.0/tcp/7411.")
+    raise UserError(f"invalid listen address {text!r}", "use the form /ip4/0.0.0.0/tcp/7411")
 
 
 def require_free(address: Multiaddr) -> None:
-    """Returns if we may bind there. Raises UserError.
+    """Raise UserError if `address` cannot be bound.
 
-    py-libp2p itself logs a failed bind and goes on, and its SO_REUSEPORT lets a second daemon take half of the
-    first one's connections; a socket without that option is refused while anybody listens.
+    py-libp2p only logs a failed bind, and its SO_REUSEPORT lets a second daemon take half of the first daemon's
+    connections. A socket without that option fails to bind while any process is listening.
     """
     _, host, _, port, *_ = parts_of(str(address))
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -142,24 +141,24 @@ def require_free(address: Multiaddr) -> None:
         try:
             probe.bind((host, int(port)))
         except OSError as error:
-            raise UserError(f"Cannot listen on {address}: {error.strerror}.", _bind_hint(error)) from error
+            raise UserError(f"cannot listen on {address}: {error.strerror}", _bind_hint(error)) from error
 
 
 def _bind_hint(error: OSError) -> str:
     match error.errno:
         case errno.EADDRINUSE:
-            return "Another program (or another coterie daemon) has the port: stop it, or choose another in `listen`."
+            return "another program or coterie daemon is using the port; stop it or choose another port in `listen`"
         case errno.EADDRNOTAVAIL:
-            return "No interface of this machine has that address; /ip4/0.0.0.0/tcp/7411 listens on all of them."
+            return "no local interface has that address; use /ip4/0.0.0.0/tcp/7411 to listen on all interfaces"
         case errno.EACCES:
-            return "Ports under 1024 need privileges: choose a higher one in `listen`."
+            return "ports below 1024 require privileges; choose a higher port in `listen`"
         case _:
-            return "Choose another address in `listen`."
+            return "choose another address in `listen`"
 
 
 def expand_wildcards(addresses: Iterable[Multiaddr]) -> list[Multiaddr]:
-    """0.0.0.0 and :: replaced by the addresses of this machine: loopback only if there is nothing else."""
-    expanded = (each for address in addresses for each in _expanded(str(address)))
+    """Replace 0.0.0.0 and :: with this machine's addresses. Use loopback only if there is no other address."""
+    expanded = (concrete for address in addresses for concrete in _expanded(str(address)))
     return [Multiaddr(text) for text in dict.fromkeys(expanded)]
 
 
@@ -171,34 +170,35 @@ def _expanded(text: str) -> Sequence[str]:
 
 
 def _local_addresses(family: socket.AddressFamily) -> list[str]:
-    found = [each.address for links in psutil.net_if_addrs().values() for each in links if each.family == family]
-    routable = [address for address in found if "%" not in address]  # with a zone: valid on one link only
+    addresses = [
+        entry.address for entries in psutil.net_if_addrs().values() for entry in entries if entry.family == family
+    ]
+    routable = [address for address in addresses if "%" not in address]  # An address with a zone ID is link-local.
     return [address for address in routable if not ip_address(address).is_loopback] or routable
 
 
 @dataclass(frozen=True, slots=True)
 class FoundPeer:
-    """A peer, and where somebody says that it is: multiaddrs without /p2p at the end. A hint until it answers there."""
+    """A peer and its reported multiaddrs, without the /p2p suffix. The addresses are unverified until dialed."""
 
     peer: PeerId
     addresses: tuple[str, ...]
 
 
-def told_by_strangers(found: FoundPeer, *, local: bool) -> FoundPeer:
-    """`found` with the addresses that a stranger's word may make us dial: global ones, or on a `local` network only the
-    others; at most `ADDRESSES_MAX`.
+def told_by_strangers(info: FoundPeer, *, local: bool) -> FoundPeer:
+    """Keep up to `ADDRESSES_MAX` addresses that are safe to dial when reported by an untrusted peer.
 
-    Else a reply from the DHT could make us knock at every door of our own network. Names may lead anywhere, so they
-    do not count.
+    These are the global addresses or, if `local` is set, only the non-global ones. Otherwise a DHT response could make
+    this peer scan its own network. DNS names are excluded because they can resolve to anything.
     """
-    known = ((address, ip_of(address)) for address in dict.fromkeys(found.addresses))
-    fit = (text for text, ip in known if ip is not None and is_global(ip) != local and not ip.is_multicast)
-    dialable = (text for text in fit if dialable_untrusted(text, found.peer))
-    return FoundPeer(found.peer, tuple(islice(dialable, ADDRESSES_MAX)))
+    parsed = ((address, ip_of(address)) for address in dict.fromkeys(info.addresses))
+    allowed = (text for text, ip in parsed if ip is not None and is_global(ip) != local and not ip.is_multicast)
+    dialable = (text for text in allowed if dialable_untrusted(text, info.peer))
+    return FoundPeer(info.peer, tuple(islice(dialable, ADDRESSES_MAX)))
 
 
 def is_global(ip: IPv4Address | IPv6Address) -> bool:
-    """Can all of the internet reach it?"""
+    """Return whether `ip` is routable on the public internet."""
     if isinstance(ip, IPv6Address) and (ip not in _ROUTED or ip.sixtofour or ip.teredo):
-        return False  # the last two carry an IPv4 address, which may be one of our own network
+        return False  # 6to4 and Teredo addresses embed an IPv4 address, which may be private.
     return ip.is_global

@@ -1,6 +1,6 @@
-"""Builds one host of its parts, and connects the parts with each other.
+"""Builds the host and its components and wires them together.
 
-`make_parts` chooses those beside frames, gossip and fetches, as the settings want them.
+`make_components` creates the components other than frames, gossip and fetches, according to the settings.
 """
 
 import hmac
@@ -68,7 +68,7 @@ IsMember = Callable[[PeerId], bool]
 
 @dataclass(frozen=True, slots=True)
 class NetworkCallbacks:
-    """The functions that the network calls; see `open_network`."""
+    """The callbacks that the network invokes. See `open_network`."""
 
     deliver: Deliver
     serve: Serve
@@ -80,7 +80,7 @@ class NetworkCallbacks:
 
 
 class Composition:
-    """The whole adapter, made and connected, and not running yet."""
+    """The fully wired network adapter, not yet running."""
 
     def __init__(
         self,
@@ -114,12 +114,12 @@ class Composition:
         self.parts = make_parts(self._node(rng), callbacks.blocks)
 
     def _compose_dialling(self, rng: Random) -> None:
-        settings, tally, peer_store = self.settings, self.tally, self.callbacks.peer_store
-        self.dialler = Dialler(settings, self.swarm, self.connections, tally)
+        settings, counters, peer_store = self.settings, self.tally, self.callbacks.peer_store
+        self.dialler = Dialler(settings, self.swarm, self.connections, counters)
         self.book = PeerBook(peer_store.known_peers())
         self.book_keeping = BookKeeping(self.book, peer_store, self.connections)
         self.dialler.watchers.append(self.book_keeping.note)
-        self.targets = Targets(self.book, self._listened, tally)
+        self.targets = Targets(self.book, self._listened, counters)
         self.keepers = Keepers(
             settings,
             self.nursery,
@@ -130,15 +130,15 @@ class Composition:
             self.own,
             self.is_member,
             rng,
-            tally,
+            counters,
         )
         self.network_changes = NetworkChanges(self.addresses, self.connections, self.keepers, self.neighbours)
 
     def _compose_messaging(self) -> None:
-        settings, callbacks, tally = self.settings, self.callbacks, self.tally
-        self.frames = Frames(settings, self.connections, callbacks.deliver, self.is_member, tally)
-        self.fetches = Fetches(settings, self.connections, callbacks.serve, self.is_member, tally)
-        self.gossip = Gossip(settings, self.aliases, self.host, self.is_member, tally)
+        settings, callbacks, counters = self.settings, self.callbacks, self.tally
+        self.frames = Frames(settings, self.connections, callbacks.deliver, self.is_member, counters)
+        self.fetches = Fetches(settings, self.connections, callbacks.serve, self.is_member, counters)
+        self.gossip = Gossip(settings, self.aliases, self.host, self.is_member, counters)
         self.connections.on_contact = self._greet
         self.swarm.register_notifee(self.connections)
         self._answering.register(FRAMES_PROTOCOL, self._read_frames, "broken frame")
@@ -180,26 +180,26 @@ class Composition:
         return [str(address) for address in expand_wildcards(self.bound)]
 
     def _announced(self, _: Sequence[Multiaddr]) -> list[Multiaddr]:
-        """The addresses that the library tells others by identify."""
+        """Return the addresses to advertise through identify."""
         return [Multiaddr(text) for text in self.addresses.texts()]
 
-    def _greet(self, contact: Contact) -> None:
-        self.nursery.start_soon(self.frames.write_all, contact)
-        self.keepers.nudge(contact.peer)
+    def _greet(self, session: Contact) -> None:
+        self.nursery.start_soon(self.frames.write_all, session)
+        self.keepers.nudge(session.peer)
 
     async def _read_frames(self, link: Link, stream: "INetStream") -> None:
-        if contact := self.connections.contact(link.peer):
-            await self.frames.read_all(link, contact, stream)
+        if session := self.connections.contact(link.peer):
+            await self.frames.read_all(link, session, stream)
 
     def _fault(self, stream: "INetStream", reason: str) -> None:
-        """Takes the reports of the guard of inbound streams."""
+        """Record a protocol violation reported by `InboundStreams`."""
         if link := self.connections.link_of(stream):
             self.connections.fault(link, reason)
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """The parts that the settings want: two that others ask for by name, and all that run."""
+    """All enabled components, plus the two that are accessed by name."""
 
     bootstrapper: Bootstrapper
     exchange: Bitswap
@@ -207,30 +207,30 @@ class Parts:
 
 
 def make_parts(node: Node, blocks: Blocks) -> Parts:
-    """Makes the parts that the settings want."""
+    """Create the components enabled by the settings."""
     settings = node.settings
-    acquaintances = Acquaintances(node)
+    handshake = Acquaintances(node)
     reachability = Reachability(node)
-    parts: list[NetworkPart] = [reachability, Relaying(node, reachability)]
+    components: list[NetworkPart] = [reachability, Relaying(node, reachability)]
     methods: list[Method] = []
     if settings.bootstrap:
         methods.append(CustomPeers(settings.bootstrap))
     methods.append(KnownPeers(node.book, node.members, node.connections.peers))
     if settings.mdns != "off":
-        mdns = Mdns(node, acquaintances)
-        parts.append(mdns)
+        mdns = Mdns(node, handshake)
+        components.append(mdns)
         methods.append(DiscoveryMethod(MDNS, MethodPriority.MDNS, mdns.look))
     if settings.public and settings.ipfs_nodes:
         methods.append(IpfsNodes(settings.ipfs_nodes, node.rng))
     if settings.public:
-        dht = Dht(node, acquaintances)
-        parts.append(dht)
+        dht = Dht(node, handshake)
+        components.append(dht)
         methods.append(DiscoveryMethod(DHT, MethodPriority.DHT, dht.look))
     methods.append(ThroughRelays(node.book, node.missing, node.connections.peers))
     if settings.map_port:
-        parts.append(port_forwarding(node))
+        components.append(port_forwarding(node))
     if settings.public and settings.ip_services:
-        parts.append(public_ip(node))
-    bootstrapper = Bootstrapper(node, acquaintances, methods, BootstrapSettings(), settings.history_file)
+        components.append(public_ip(node))
+    bootstrapper = Bootstrapper(node, handshake, methods, BootstrapSettings(), settings.history_file)
     exchange = Bitswap(node, blocks)
-    return Parts(bootstrapper, exchange, (*parts, bootstrapper, exchange))
+    return Parts(bootstrapper, exchange, (*components, bootstrapper, exchange))

@@ -1,8 +1,9 @@
-"""The peer's private key on disk, as libp2p keeps it: a protobuf of the key's type and bytes.
+"""The peer's private key file, in libp2p's format: a protobuf of the key type and key bytes.
 
-py-libp2p writes and reads the 32 bytes of the seed; go-libp2p (and the specification,
-github.com/libp2p/specs/blob/master/peer-ids/peer-ids.md#keys) seed and public key, 64 bytes. We write the first and
-read both. By hand, since importing libp2p costs half a second and `coterie init` needs this file too.
+py-libp2p stores the 32-byte seed. go-libp2p and the specification
+(github.com/libp2p/specs/blob/master/peer-ids/peer-ids.md#keys) store 64 bytes: the seed and the public key. This module
+writes the first form and reads both. It avoids importing libp2p, which takes half a second, because `coterie init` also
+uses it.
 """
 
 import os
@@ -24,59 +25,59 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def encode_private_key(key: SigningKey) -> bytes:
-    """The libp2p protobuf of `key`, 36 bytes."""
+    """Encode `key` as a 36-byte libp2p protobuf."""
     return _SEED_HEADER + key.seed
 
 
 def load_identity(path: Path) -> SigningKey:
-    """The key in the file. Raises UserError if it is missing, readable by others, or not such a key."""
+    """Load the key. Raise UserError if the file is missing, accessible to other users or invalid."""
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(_FILE_BYTES_MAX + 1)
     except FileNotFoundError:
-        raise UserError(f"{path} does not exist.", "Run `coterie init` or `coterie join` first.") from None
+        raise UserError(f"{path} does not exist", "run `coterie init` or `coterie join` first") from None
     except OSError as error:
-        raise UserError(f"Cannot read the identity {path}: {error.strerror}.", _OWNER_HINT) from error
+        raise UserError(f"cannot read the identity file {path}: {error.strerror}", _OWNER_HINT) from error
     if mode & _OTHERS:
-        raise UserError(f"The private key {path} can be read by other users.", f"Run `chmod 600 {path}`.")
+        raise UserError(f"the private key {path} is accessible to other users", f"run `chmod 600 {path}`")
     return _decode(path, content)
 
 
 def create_identity(path: Path) -> SigningKey:
-    """A new key, durably written with mode 0600. Raises UserError if the file exists or cannot be written."""
+    """Create a key and write it durably with mode 0600. Raise UserError if the file exists or cannot be written."""
     key = SigningKey(os.urandom(SEED_BYTES))
     try:
         _write_new(path, encode_private_key(key))
     except FileExistsError:
-        raise UserError(f"{path} exists already.", "Remove it only if this peer is to become another one.") from None
+        raise UserError(f"{path} already exists", "remove it only if this peer needs a new identity") from None
     except OSError as error:
-        raise UserError(f"Cannot write the identity {path}: {error.strerror}.", _OWNER_HINT) from error
+        raise UserError(f"cannot write the identity file {path}: {error.strerror}", _OWNER_HINT) from error
     return key
 
 
 def load_or_create_identity(path: Path) -> SigningKey:
-    """The key in the file, or a new one if there is no file. Raises UserError."""
+    """Load the key, or create one if the file does not exist. Raise UserError on failure."""
     return load_identity(path) if path.exists() else create_identity(path)
 
 
-_OWNER_HINT: Final = "The data directory must exist and belong to the user that runs the daemon."
+_OWNER_HINT: Final = "the data directory must exist and be owned by the user that runs the daemon"
 
 
 def _decode(path: Path, content: bytes) -> SigningKey:
     header, seed, public = content[:4], content[4:36], content[36:]
-    hint = "Restore it from a backup, or move it away and join anew as another peer."
+    hint = "restore it from a backup, or move it away and rejoin as a new peer"
     if not content:
-        raise UserError(f"The identity {path} is empty.", hint)
+        raise UserError(f"the identity file {path} is empty", hint)
     if (header, len(content)) not in {(_SEED_HEADER, 36), (_PAIR_HEADER, 68)}:
-        raise UserError(f"The identity {path} is damaged or not an Ed25519 key of libp2p.", hint)
+        raise UserError(f"the identity file {path} is corrupt or is not a libp2p Ed25519 key", hint)
     if public and bytes(NaclKey(seed).verify_key) != public:
-        raise UserError(f"The identity {path} is damaged: its two halves do not belong together.", hint)
+        raise UserError(f"the identity file {path} is corrupt: the public key does not match the private key", hint)
     return SigningKey(seed)
 
 
 def _write_new(path: Path, content: bytes) -> None:
-    """Under another name first: whoever finds `path` finds it whole. `link` does not replace an existing file."""
+    """Create `path` atomically through a temporary file. `link` fails instead of replacing an existing file."""
     handle, name = mkstemp(dir=path.parent, prefix=f".{path.name}.")  # mode 0600
     try:
         with os.fdopen(handle, "wb") as file:

@@ -1,4 +1,4 @@
-"""The interface of the adapter's parts, and the objects that they share."""
+"""The interface of the network components and the state that they share."""
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
@@ -23,15 +23,15 @@ from coterie_protocols.identity import PeerId
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A running host and what we know around it."""
+    """The libp2p host and the state shared by all network components."""
 
     own: PeerId
-    """This peer's id."""
+    """This peer's ID."""
     secret: bytes
-    """A secret from which names follow that nobody else may guess; the same after a restart."""
+    """A secret for deriving unguessable identifiers. It is stable across restarts."""
     settings: NetworkSettings
     aliases: OwnAliases
-    """Stand for the coterie in all that strangers might see."""
+    """The names that represent the coterie wherever non-members can observe them."""
     host: BasicHost
     swarm: Swarm
     connections: Connections
@@ -41,32 +41,32 @@ class Node:
     is_member: Callable[[PeerId], bool]
     members: Callable[[], Collection[PeerId]]
     awaited: Callable[[], Collection[PeerId]]
-    """The members that we let find us at places which we share with each of them alone."""
+    """Returns the absent members for which this peer publishes under pairwise rendezvous keys."""
     pair_alias: Callable[[PeerId], str]
-    """Names such a place."""
+    """Returns the alias shared only with the given member."""
     book: PeerBook
-    """The known peers, the last seen first. It is written down by itself; `learn` what you find."""
+    """The known peers. Changes are saved automatically; record discoveries with `add_addresses`."""
     targets: Targets
-    """The addresses at which to dial a peer of the book, best first."""
+    """Selects the addresses at which to dial a peer."""
     missing: Callable[[], frozenset[PeerId]]
-    """The members that we want to be connected to and are not."""
+    """Returns the members that should be connected but are not."""
     deliver: Deliver
     answer: Callable[[str, Answerer, str], None]
-    """See `Answering.register`."""
+    """See `StreamDispatcher.register`."""
     tally: Tally
     reporters: Reporters
-    """Collects the reports of the parts, for `coterie network status`."""
+    """Collects the components' reports for `coterie network status`."""
     rng: Random
     wall_ms: Callable[[], int]
-    """Unix time."""
+    """Returns Unix time in milliseconds."""
 
 
 class NetworkPart(Protocol):
-    """Something that the adapter does beside frames, gossip and fetches, in a task of its own.
+    """A background service of the adapter other than frames, gossip and fetches. Each runs in its own task.
 
-    Its constructor takes the `Node` and may register stream handlers; the host is not running yet.
+    Its constructor takes the `Node` and may register stream handlers. The host is not running at that point.
     """
 
     async def run(self) -> None:
-        """Runs until cancelled, while the host runs. An exception is our own fault and ends the daemon, loudly."""
+        """Run until cancelled, while the host is running. An exception is a bug and stops the daemon."""
         ...

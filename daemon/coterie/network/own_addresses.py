@@ -1,4 +1,4 @@
-"""The addresses at which others can reach this peer, how we know each of them, and the names that it goes by."""
+"""This peer's advertised addresses, their sources, and the coterie aliases in use."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -10,8 +10,11 @@ from coterie_protocols.effects import Aliases
 from coterie_protocols.sync.messages import ADDRESSES_MAX
 
 Source = Literal["configured", "mapped", "observed", "listened", "relayed"]
-"""configured: the owner says so; mapped: a router forwards it; observed: others see us there; listened: we are bound to
-it; relayed: another peer passes connections on. This is also the order in which others should try."""
+"""The origin of an address, in order of preference.
+
+`configured`: set by the user. `mapped`: forwarded by a router. `observed`: reported by other peers. `listened`: bound
+locally. `relayed`: reachable through a relay.
+"""
 
 
 ORDER: Final[tuple[Source, ...]] = get_args(Source)
@@ -19,7 +22,7 @@ ORDER: Final[tuple[Source, ...]] = get_args(Source)
 
 @dataclass(frozen=True, slots=True)
 class OwnAddress:
-    """A multiaddr without our /p2p at its end; `detail` is for people, such as "by UPnP, from the router"."""
+    """A multiaddr of this peer, without the /p2p suffix. `detail` is a description, such as "by UPnP"."""
 
     address: str
     source: Source
@@ -27,40 +30,39 @@ class OwnAddress:
 
 
 class OwnAddresses:
-    """The addresses from each source, best first. If the owner configured some, those of this machine are not shown."""
+    """This peer's addresses by source. Configured addresses replace all other direct addresses."""
 
-    def __init__(self, listened: Callable[[], Sequence[str]], configured: Sequence[str]) -> None:
-        """`listened` gives what is bound, with wildcards expanded, as it is now: interfaces come and go."""
-        self._listened = listened
+    def __init__(self, listen_addresses: Callable[[], Sequence[str]], configured: Sequence[str]) -> None:
+        """`listen_addresses` returns the currently bound addresses, with wildcards expanded."""
+        self._listened = listen_addresses
         self._found: dict[Source, tuple[OwnAddress, ...]] = {}
         self.changed = trio.Event()
-        """Set at the next change, and then replaced."""
+        """Set, then replaced, at the next change."""
         self.put("configured", configured)
 
     def put(self, source: Source, addresses: Iterable[str], detail: str = "") -> None:
-        """Replaces all that `source` said before."""
-        found = tuple(OwnAddress(address, source, detail) for address in dict.fromkeys(addresses))
-        if found != self._found.get(source, ()):
-            self._found[source] = found
+        """Replace all addresses from `source`."""
+        entries = tuple(OwnAddress(address, source, detail) for address in dict.fromkeys(addresses))
+        if entries != self._found.get(source, ()):
+            self._found[source] = entries
             self.look_again()
 
     def look_again(self) -> None:
-        """Something may have changed."""
+        """Notify waiters that the addresses may have changed."""
         self.changed.set()
         self.changed = trio.Event()
 
     def all(self) -> tuple[OwnAddress, ...]:
-        """At most `ADDRESSES_MAX` addresses. Relayed ones always have room: they may be the only ones that work."""
+        """Return up to `ADDRESSES_MAX` addresses. Relayed ones have reserved slots, as they may be the only way in."""
         relayed = self._found.get("relayed", ())[: ADDRESSES_MAX // 2]
         direct: dict[str, OwnAddress] = {}
         for source in ORDER:
-            for each in self._of(source):
-                direct.setdefault(each.address, each)
+            for entry in self._of(source):
+                direct.setdefault(entry.address, entry)
         return (*list(direct.values())[: ADDRESSES_MAX - len(relayed)], *relayed)
 
     def texts(self) -> tuple[str, ...]:
-        """The addresses alone."""
-        return tuple(each.address for each in self.all())
+        return tuple(entry.address for entry in self.all())
 
     def _of(self, source: Source) -> Sequence[OwnAddress]:
         if source == "relayed" or (source in ("listened", "mapped", "observed") and self._found.get("configured")):
@@ -71,18 +73,17 @@ class OwnAddresses:
 
 
 class OwnAliases:
-    """The names under which this peer speaks, shows itself and listens. They change at any time.
+    """The aliases that this peer uses for publishing, subscribing and discovery. They may change at any time.
 
-    Where they come from, `coterie_protocols.membership.group_key` says.
+    See `coterie_protocols.membership.group_key` for how they are derived.
     """
 
-    def __init__(self, now: Aliases) -> None:
-        self.now = now
+    def __init__(self, initial: Aliases) -> None:
+        self.now = initial
         self.changed = trio.Event()
-        """Set, and replaced by another one, when others come into use."""
+        """Set, then replaced, when the aliases change."""
 
     def use(self, aliases: Aliases) -> None:
-        """Takes these from now on."""
         if aliases != self.now:
             self.now = aliases
             self.changed.set()

@@ -1,8 +1,8 @@
-"""Reports the state of the network: one frozen dataclass for each of its parts, and the counters.
+"""Network status: a frozen report dataclass for each component, and the counters.
 
-`coterie network status` and the metrics are made of it, and it is the JSON of the control socket, field by field: keys
-are only ever added to. Ages and times to come are seconds, peers are ids. A part takes its place in `Reporters` when it
-is made; of one that is off, or absent, nothing is told.
+`coterie network status` and the metrics are built from these. The fields are serialized as the control socket's JSON,
+so they may be added but never renamed or removed. Durations are in seconds and peers are given by ID. Each component
+registers with `Reporters` when it is created; a disabled component reports None.
 """
 
 from collections import Counter
@@ -22,7 +22,7 @@ Told = TypeVar("Told")
 
 @dataclass(frozen=True, slots=True)
 class PublicIpReport:
-    """Our addresses by the word of services outside; `reason` tells why one is not known."""
+    """The public IP addresses reported by external services. `reason` explains why none is known."""
 
     ipv4: str | None
     ipv6: str | None
@@ -32,9 +32,9 @@ class PublicIpReport:
 
 @dataclass(frozen=True, slots=True)
 class MappingReport:
-    """The port that the gateway forwards to us; without `external` (host:port) there is none, for `reason`.
+    """The port mapping on the gateway. If `external` (host:port) is absent, `reason` explains why.
 
-    While the gateway is still being asked there is neither.
+    Both are empty while the request is in progress.
     """
 
     gateway: str | None
@@ -46,9 +46,9 @@ class MappingReport:
 
 @dataclass(frozen=True, slots=True)
 class NatReport:
-    """The word of others about us: whether they could dial us, and how our gateway treats connections.
+    """Reachability and NAT type, as determined by other peers.
 
-    `asked` is how many answered; `observed` are the public addresses from which they saw us come.
+    `asked` is the number of peers that returned a dial-back result. `observed` lists the public addresses they saw.
     """
 
     reachable: Reachable
@@ -59,9 +59,10 @@ class NatReport:
 
 @dataclass(frozen=True, slots=True)
 class RelayReport:
-    """The `relays` that pass connections on to us, and the `peers` that are connected to us by a relay alone.
+    """The `relays` on which this peer has a reservation, and the `peers` connected only through a relay.
 
-    `serving` is for how many others we do the same; None where we do not serve. `reason` tells why there is no relay.
+    `serving` is the number of peers that use this one as a relay, or None if relaying is disabled. `reason` explains
+    why no relay is in use.
     """
 
     relays: tuple[str, ...]
@@ -72,7 +73,7 @@ class RelayReport:
 
 @dataclass(frozen=True, slots=True)
 class DhtReport:
-    """The state of our part in the distributed hash table. `provided_age_s` is since we last left word of us there."""
+    """The state of the DHT client. `provided_age_s` is the time since a provider record was last published."""
 
     mode: Literal["client"]
     peers: int
@@ -82,7 +83,7 @@ class DhtReport:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapReport:
-    """The search for peers: what it is at, how the last round went, and when the next one is due."""
+    """The state of the peer search, the outcome of its last round and the time until the next one."""
 
     state: BootstrapState
     last: str
@@ -92,9 +93,9 @@ class BootstrapReport:
 
 @dataclass(frozen=True, slots=True)
 class ConnectionsReport:
-    """The connected peers: members, and strangers that serve us or that we serve.
+    """The connected members and the number of connected non-members (`strangers`).
 
-    `other_keys` counts connections that failed since the other side has another key of a private network, or none.
+    `other_keys` counts the connections that failed because of a private network key mismatch.
     """
 
     members: tuple[str, ...]
@@ -104,7 +105,7 @@ class ConnectionsReport:
 
 @dataclass(frozen=True, slots=True)
 class NetworkReport:
-    """The reports of all parts at one moment. `addresses` are those that others are told, best first."""
+    """A snapshot of all components' reports. `addresses` lists the advertised addresses, best first."""
 
     addresses: tuple[OwnAddress, ...]
     connections: ConnectionsReport
@@ -118,7 +119,7 @@ class NetworkReport:
 
 @dataclass(slots=True)
 class Reporters:
-    """Collects the present reports of all parts."""
+    """The report callbacks of the enabled components."""
 
     public_ip: Callable[[], PublicIpReport] | None = None
     mapping: Callable[[], MappingReport] | None = None
@@ -128,7 +129,7 @@ class Reporters:
     bootstrap: Callable[[], BootstrapReport] | None = None
 
     def report(self, addresses: tuple[OwnAddress, ...], connections: ConnectionsReport) -> NetworkReport:
-        """Asks them all."""
+        """Collect the reports of all components."""
         return NetworkReport(
             addresses=addresses,
             connections=connections,
@@ -147,7 +148,7 @@ def _told(reporter: Callable[[], Told] | None) -> Told | None:
 
 @dataclass(frozen=True, slots=True)
 class NetworkCounters:
-    """A snapshot of the totals since start; `dropped` is by reason, `connections` and `peers` are of now."""
+    """A snapshot of the totals since startup. `dropped` is keyed by reason; `connections` and `peers` are gauges."""
 
     frames_in: int
     frames_out: int
@@ -186,7 +187,7 @@ class Tally:
     dropped: Counter[str] = field(default_factory=Counter[str])
 
     def snapshot(self, connections: int, peers: int, remembered: int) -> NetworkCounters:
-        """The totals now, with the three gauges that others keep."""
+        """Return the current totals together with the three given gauges."""
         return NetworkCounters(
             frames_in=self.frames_in,
             frames_out=self.frames_out,

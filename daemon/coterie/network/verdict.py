@@ -1,4 +1,4 @@
-"""Draws the conclusion from the reports of all parts: can others reach this peer, how, and what is there to be done."""
+"""Derives a verdict from the network report: whether and how this peer is reachable, and how to fix any problems."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -10,13 +10,16 @@ from coterie.network.own_addresses import OwnAddress
 from coterie.network.report import MappingReport, NetworkReport
 
 Reach = Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
-"""The peers that can connect to us: anybody; probably anybody, as yet unconfirmed; anybody, by a relay; machines on
-our own network; no other machine."""
+"""Who can connect to this peer.
+
+`anywhere`: any peer. `likely`: probably any peer, but unconfirmed. `relayed`: any peer, through a relay. `nearby`:
+machines on the local network. `nobody`: no other machine.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """Something that is wrong, and the way to mend it, for people."""
+    """A human-readable problem and its fix."""
 
     what: str
     fix: str
@@ -24,7 +27,7 @@ class Trouble:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`how` says of this peer what `reach` means, and why it is so."""
+    """The reachability of this peer. `how` explains `reach` in words."""
 
     reach: Reach
     how: str
@@ -32,29 +35,29 @@ class Verdict:
 
 
 def judge(report: NetworkReport, others: int) -> Verdict:
-    """`others` is how many members there are beside this peer."""
+    """Build the verdict. `others` is the number of members other than this peer."""
     reach = reach_of(report)
     return Verdict(reach, _how(reach, report), (*_reach_troubles(reach, report), *_company_troubles(report, others)))
 
 
 def reach_of(report: NetworkReport) -> Reach:
-    """The reach of this peer. Others' attempts count for more than what our addresses look like."""
-    tried = report.nat.reachable if report.nat else "unknown"
-    if tried == "yes":
+    """Classify this peer's reachability. Dial-back results take precedence over the address types."""
+    reachable = report.nat.reachable if report.nat else "unknown"
+    if reachable == "yes":
         return "anywhere"
-    if tried == "unknown" and _public(report):
+    if reachable == "unknown" and _public(report):
         return "likely"
     if report.relay and report.relay.relays:
         return "relayed"
-    return "nobody" if all(is_loopback(each.address) for each in report.addresses) else "nearby"
+    return "nobody" if all(is_loopback(entry.address) for entry in report.addresses) else "nearby"
 
 
 def _public(report: NetworkReport) -> OwnAddress | None:
-    """The best address that all of the internet can see."""
-    for each in report.addresses:
-        ip = ip_of(each.address)
-        if each.source != "relayed" and (ip is None or is_global(ip)):  # a name is the owner's own word
-            return each
+    """Return the best direct address that is globally routable."""
+    for entry in report.addresses:
+        ip = ip_of(entry.address)
+        if entry.source != "relayed" and (ip is None or is_global(ip)):  # A DNS name was configured by the user.
+            return entry
     return None
 
 
@@ -65,29 +68,29 @@ def _how(reach: Reach, report: NetworkReport) -> str:
         case "likely":
             return f"probably reachable from anywhere: {_by(report)}"
         case "relayed":
-            return "reachable through other peers, which pass connections on"
+            return "reachable through relays"
         case "nearby":
-            return "reachable from its own network alone"
+            return "reachable only from the local network"
         case "nobody":
-            return "reachable from this machine alone"
+            return "reachable only from this machine"
 
 
 def _by(report: NetworkReport) -> str:
     public = _public(report)
     match public.source if public else "observed":
         case "configured":
-            return "by the address that `announce` names"
+            return "at the address set in `announce`"
         case "mapped":
-            return "the router forwards a port to it"
+            return "the router forwards a port to this machine"
         case "listened":
-            return "it has a public address"
+            return "this machine has a public address"
         case "observed" | "relayed":
-            return "others connect to where they see it"
+            return "at the address observed by other peers"
 
 
 def _reach_troubles(reach: Reach, report: NetworkReport) -> Iterator[Trouble]:
     if reach == "nobody":
-        yield Trouble("It listens where no other machine reaches it.", "set `listen` to /ip4/0.0.0.0/tcp/7411")
+        yield Trouble("No other machine can reach the listen address.", "set `listen` to /ip4/0.0.0.0/tcp/7411")
     elif reach in ("relayed", "nearby") and not _is_asking(report.mapping):
         yield _closed_door(report)
 
@@ -97,61 +100,61 @@ def _is_asking(mapping: MappingReport | None) -> bool:
 
 
 def _closed_door(report: NetworkReport) -> Trouble:
-    """The trouble that nobody outside can connect directly, and what the owner can do about it."""
+    """Explain why external peers cannot connect directly, and how to fix it."""
     mapping = report.mapping
-    if any(each.source == "configured" for each in report.addresses):
+    if any(entry.source == "configured" for entry in report.addresses):
         return Trouble(
-            "Nobody can connect to the address that `announce` names.",
-            "see that the router forwards its port to this machine, and that no firewall stops it",
+            "The address set in `announce` is unreachable.",
+            "check that the router forwards the port to this machine and that no firewall blocks it",
         )
     public = _public(report)
     if public and public.source == "listened":
-        return Trouble("This machine has a public address, yet nobody gets through.", _open_firewall(report))
+        return Trouble("This machine has a public address, but inbound connections fail.", _open_firewall(report))
     if mapping is None:
-        return Trouble("The router lets nobody in.", f"{_forward(report)}, or set `port_mapping: true`")
+        return Trouble("The router blocks inbound connections.", f"{_forward(report)}, or set `port_mapping: true`")
     if mapping.gateway is None:
-        return Trouble("This machine has no router, so nobody outside can connect.", "see: ip route")
+        return Trouble(
+            "This machine has no default gateway, so external peers cannot connect.", "check the output of `ip route`"
+        )
     if mapping.external is not None:
         return _mapped_in_vain(report, mapping.external)
     return Trouble(
-        f"The router {mapping.gateway} lets nobody in, and opens no port when asked.",
-        f"{_forward(report)}, or switch on UPnP",
+        f"The router {mapping.gateway} blocks inbound connections, and port mapping failed.",
+        f"{_forward(report)}, or enable UPnP",
     )
 
 
 def _mapped_in_vain(report: NetworkReport, external: str) -> Trouble:
     host = external.rpartition(":")[0]
-    seen = report.public_ip.ipv4 if report.public_ip else None
-    if not is_global(IPv4Address(host)) or seen not in (None, host):
+    public_ip = report.public_ip.ipv4 if report.public_ip else None
+    if not is_global(IPv4Address(host)) or public_ip not in (None, host):
         return Trouble(
-            f"The router forwards {external}, but another one stands between it and the internet.",
-            "forward that port there too, or ask the provider for a public address",
+            f"The router forwards {external}, but it is behind another NAT.",
+            "forward the port on the outer router too, or ask your ISP for a public address",
         )
-    return Trouble(f"The router forwards {external}, yet nobody gets through.", _open_firewall(report))
+    return Trouble(f"The router forwards {external}, but inbound connections fail.", _open_firewall(report))
 
 
 def _open_firewall(report: NetworkReport) -> str:
-    return f"let TCP port {_port(report)} pass the firewall of this machine"
+    return f"allow TCP port {_port(report)} in this machine's firewall"
 
 
 def _forward(report: NetworkReport) -> str:
-    own = (ip_of(each.address) for each in report.addresses if each.source == "listened")
-    host = next((ip for ip in own if isinstance(ip, IPv4Address)), "this machine")
-    return f"forward TCP port {_port(report)} there to {host}"
+    local_ips = (ip_of(entry.address) for entry in report.addresses if entry.source == "listened")
+    host = next((ip for ip in local_ips if isinstance(ip, IPv4Address)), "this machine")
+    return f"forward TCP port {_port(report)} on the router to {host}"
 
 
 def _port(report: NetworkReport) -> str:
-    """The one that we listen on."""
-    return next((parts_of(each.address)[3] for each in report.addresses if each.source == "listened"), "7411")
+    """Return the listening port."""
+    return next((parts_of(entry.address)[3] for entry in report.addresses if entry.source == "listened"), "7411")
 
 
 def _company_troubles(report: NetworkReport, others: int) -> Iterator[Trouble]:
     if report.connections.other_keys and not report.connections.members:
         yield Trouble(
-            "Others have another key of the private network than this peer, or none.",
-            "give all members the same swarm.key, and restart them",
+            "Other peers have a different private network key, or none.",
+            "install the same swarm.key on all members and restart them",
         )
     elif others and not report.connections.members:
-        yield Trouble(
-            "No other member is connected.", "see whom it tried, and why that failed: coterie bootstrap history"
-        )
+        yield Trouble("No other member is connected.", "run `coterie bootstrap history` to see the failed attempts")

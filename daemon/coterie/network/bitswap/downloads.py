@@ -1,4 +1,4 @@
-"""Fetches files from IPFS nodes, block by block, several blocks ahead."""
+"""Downloads files from IPFS nodes, requesting several blocks ahead."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
 METHOD: Final = "blob"
-"""The reason for these dials in the history of dials."""
+"""The method name recorded for these dials in the dial history."""
 SOURCES_MAX: Final = 64
 CALL_OFF_S_MAX: Final = 1.0
 ENTRIES_SHOWN: Final = 5
 
 
 class _Fetch:
-    """A file on its way from a peer."""
+    """A file download in progress."""
 
     def __init__(self, root: bytes, peer: PeerId) -> None:
         self.walk = FileWalk(root)
@@ -38,21 +38,21 @@ class _Fetch:
         self.failure: Exception | None = None
 
     def take(self, message: BitswapMessage) -> int:
-        """Takes what was asked for out of a message; returns how many blocks that were."""
-        taken = 0
+        """Consume the requested blocks in `message` and return their number."""
+        accepted = 0
         try:
             for block in message.blocks:
-                taken += self.walk.take(block)
+                accepted += self.walk.take(block)
         except (NoFile, BadMessage) as error:
             self.failure = error
         if any(map(self.walk.wants, message.absent)):
-            self.failure = Unreachable(f"{self.peer} does not have it")
+            self.failure = Unreachable(f"{self.peer} does not have the file")
         self.news.set()
-        return taken
+        return accepted
 
 
 class Downloads:
-    """The files that are on their way to us."""
+    """The set of downloads in progress."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -60,114 +60,114 @@ class Downloads:
         self._sources = BoundedCache[PeerId, None](SOURCES_MAX)
 
     def expects_blocks(self, peer: PeerId) -> bool:
-        """Did we ask this peer for blocks? Some may still come after we have lost interest."""
+        """Return whether blocks were requested from `peer`. They may still arrive after a download has ended."""
         return peer in self._sources
 
     def take(self, peer: PeerId, message: BitswapMessage) -> None:
-        """Hands blocks to whoever waits for them."""
-        taken = sum(fetch.take(message) for fetch in self._fetches.get(peer, ()))
-        if taken < len(message.blocks):
-            self._node.tally.dropped["blocks not wanted"] += len(message.blocks) - taken
+        """Pass the blocks in `message` to the downloads that requested them."""
+        accepted = sum(transfer.take(message) for transfer in self._fetches.get(peer, ()))
+        if accepted < len(message.blocks):
+            self._node.tally.dropped["blocks not wanted"] += len(message.blocks) - accepted
 
     def note_progress(self, peer: PeerId) -> None:
-        """Something comes from this peer: whoever waits for a block may go on waiting."""
-        for fetch in self._fetches.get(peer, ()):
-            fetch.news.set()
+        """Reset the idle timeout of the downloads from `peer`."""
+        for transfer in self._fetches.get(peer, ()):
+            transfer.news.set()
 
     async def connect(self, address: str) -> PeerId:
-        """The peer at a multiaddr that ends in /p2p/ and its id, or a connected one by its id alone.
+        """Connect to a multiaddr that ends in `/p2p/<id>`, or look up a connected peer by its bare ID.
 
-        Raises Unreachable, and UserError for what is neither.
+        Raise Unreachable if that fails, and UserError if `address` has neither form.
         """
-        *where, peer = address.split("/p2p/")
+        *prefix, peer = address.split("/p2p/")
         if self._node.connections.contact(PeerId(peer)):
             return PeerId(peer)
-        if not where and "/" not in address:
+        if not prefix and "/" not in address:
             raise Unreachable(f"{peer} is not connected")
-        dialable = dialable_untrusted(address, PeerId(peer)) if where else None
+        dialable = dialable_untrusted(address, PeerId(peer)) if prefix else None
         if dialable is None:
-            raise UserError(f"{address} can't be dialled", "write it like /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW…")
+            raise UserError(f"cannot dial {address}", "use the form /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW…")
         if not await self._node.dialler.dial(PeerId(peer), [dialable], METHOD):
-            raise Unreachable(f"nobody answers at {address}, or it is another peer")
+            raise Unreachable(f"no response from {address}, or the peer ID does not match")
         return PeerId(peer)
 
     @asynccontextmanager
     async def file(self, root: bytes, peer: PeerId) -> AsyncGenerator[Download]:
-        """A file of `peer`, once its first block has come; raises what `Exchange` says."""
-        fetch = _Fetch(root, peer)
+        """Yield a download from `peer` once its first block has arrived. See `Exchange` for the exceptions."""
+        transfer = _Fetch(root, peer)
         self._sources.put(peer, None)
-        self._fetches.setdefault(peer, []).append(fetch)
+        self._fetches.setdefault(peer, []).append(transfer)
         stream: INetStream | None = None
         try:
-            with self._node.neighbours.kept(peer, "gives blobs"):
+            with self._node.neighbours.kept(peer, "blob provider"):
                 stream = await self._open(peer)
-                await self._advance(fetch, stream, lambda: fetch.walk.size_bytes is not None)
-                assert fetch.walk.size_bytes is not None
-                yield Download(fetch.walk.size_bytes, self._chunks(fetch, stream))
+                await self._advance(transfer, stream, lambda: transfer.walk.size_bytes is not None)
+                assert transfer.walk.size_bytes is not None
+                yield Download(transfer.walk.size_bytes, self._chunks(transfer, stream))
         finally:
-            self._fetches[peer].remove(fetch)
+            self._fetches[peer].remove(transfer)
             if not self._fetches[peer]:
                 del self._fetches[peer]
             if stream is not None:
                 with trio.CancelScope(shield=True):
-                    await self._call_off(fetch, stream)
+                    await self._call_off(transfer, stream)
                     await finish(stream)
 
-    async def _call_off(self, fetch: _Fetch, stream: "INetStream") -> None:
-        """Tells the peer what is no longer wanted, or it would send all that was asked for."""
-        others = self._fetches.get(fetch.peer, ())
-        unwanted = [cid for cid in fetch.walk.missing() if not any(other.walk.wants(cid) for other in others)]
+    async def _call_off(self, transfer: _Fetch, stream: "INetStream") -> None:
+        """Cancel the outstanding wants so that the peer stops sending those blocks."""
+        others = self._fetches.get(transfer.peer, ())
+        unwanted = [cid for cid in transfer.walk.missing() if not any(other.walk.wants(cid) for other in others)]
         if unwanted:
             cancels = encode_wants(Want(cid, "cancel", or_told=False) for cid in unwanted)
             with suppress(StreamBroken):
                 await write_message(stream, cancels, CALL_OFF_S_MAX)
 
-    async def _chunks(self, fetch: _Fetch, stream: "INetStream") -> AsyncIterator[bytes]:
-        while not fetch.walk.done:
-            for data in fetch.walk.ready():
+    async def _chunks(self, transfer: _Fetch, stream: "INetStream") -> AsyncIterator[bytes]:
+        while not transfer.walk.done:
+            for data in transfer.walk.ready():
                 yield data
-            await self._advance(fetch, stream, lambda: fetch.walk.done or fetch.walk.is_ready)
+            await self._advance(transfer, stream, lambda: transfer.walk.done or transfer.walk.is_ready)
 
-    async def _advance(self, fetch: _Fetch, stream: "INetStream", reached: Callable[[], bool]) -> None:
-        """Asks for what can be asked for, and waits until that is `reached`."""
+    async def _advance(self, transfer: _Fetch, stream: "INetStream", reached: Callable[[], bool]) -> None:
+        """Request blocks and wait for them until `reached()` returns True."""
         while True:
-            if fetch.failure:
-                raise _told(fetch.failure)
-            if wanted := fetch.walk.ask():
-                await self._ask(stream, wanted)
+            if transfer.failure:
+                raise _told(transfer.failure)
+            if cids := transfer.walk.ask():
+                await self._ask(stream, cids)
             if reached():
                 return
-            fetch.news = trio.Event()
-            with trio.move_on_after(self._node.settings.fetch_idle_timeout_s) as patience:
-                await fetch.news.wait()
-            if patience.cancelled_caught:
-                raise Unreachable(f"{fetch.peer} fell silent")
+            transfer.news = trio.Event()
+            with trio.move_on_after(self._node.settings.fetch_idle_timeout_s) as timeout:
+                await transfer.news.wait()
+            if timeout.cancelled_caught:
+                raise Unreachable(f"timed out waiting for {transfer.peer}")
 
-    async def _ask(self, stream: "INetStream", wanted: Sequence[bytes]) -> None:
+    async def _ask(self, stream: "INetStream", cids: Sequence[bytes]) -> None:
         try:
-            await write_message(stream, encode_wants(map(Want, wanted)), self._node.settings.write_timeout_s)
+            await write_message(stream, encode_wants(map(Want, cids)), self._node.settings.write_timeout_s)
         except StreamBroken as error:
             raise Unreachable(str(error)) from error
 
     async def _open(self, peer: PeerId) -> "INetStream":
-        contact = self._node.connections.contact(peer)
-        if contact is None:
+        session = self._node.connections.contact(peer)
+        if session is None:
             raise Unreachable(f"{peer} is not connected")
         try:
-            link = contact.best_links()[0]
+            link = session.best_links()[0]
             return await open_stream(link.connection, PROTOCOL, self._node.settings.stream_open_timeout_s)
         except StreamBroken as error:
-            raise Unreachable(f"{peer} does not speak bitswap: {error}") from error
+            raise Unreachable(f"{peer} does not support Bitswap: {error}") from error
 
 
 def _told(failure: Exception) -> Exception:
-    """Puts an error into words for the user."""
+    """Convert `NotAFileError` to a UserError. Return other errors unchanged."""
     if not isinstance(failure, NoFile):
         return failure
-    return UserError(f"that CID names a {failure.node.kind}, not a file", _entries(failure.node))
+    return UserError(f"the CID refers to a {failure.node.kind}, not a file", _entries(failure.node))
 
 
 def _entries(node: FileNode) -> str:
-    """The first files of a directory, each with the CID by which it can be had."""
-    named = [f"{link.name} is {libipld.encode_cid(link.cid)}" for link in node.links if link.name][:ENTRIES_SHOWN]
-    return f"get its files one by one: {'; '.join(named)}" if named else "get a file by its own CID"
+    """Build a hint that lists the first files of a directory with their CIDs."""
+    entries = [f"{link.name} is {libipld.encode_cid(link.cid)}" for link in node.links if link.name][:ENTRIES_SHOWN]
+    return f"download its files individually: {'; '.join(entries)}" if entries else "use the CID of a file"

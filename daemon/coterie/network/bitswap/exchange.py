@@ -1,4 +1,4 @@
-"""Bitswap as a part of the network adapter."""
+"""The Bitswap component of the network adapter."""
 
 from collections import Counter
 from collections.abc import AsyncGenerator
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
 WISH_BYTES_MAX: Final = 256 * 1024
-"""A message of a peer that may have nothing, and from which we want nothing. What is longer is not read."""
+"""The message size limit for peers that neither may read blobs nor were sent wants. Longer messages are skipped."""
 STREAMS_MAX: Final = 8
-"""Inbound ones of one peer. Go needs one for its wishes, and one for its blocks."""
+"""The maximum number of inbound streams per peer. The Go implementation uses one for wants and one for blocks."""
 
 MESSAGE_PAUSE_S: Final = 0.01
 WANT_PAUSE_S: Final = 0.0002
-"""The wait of strangers after a message, and for each wish in it: about twenty times what it takes to answer."""
+"""The delay for untrusted peers per message and per want: about 20 times the cost of responding."""
 
 
 class Bitswap:
-    """Gives and takes blocks. Whoever breaks the protocol loses that stream, and in the end the connection."""
+    """Serves and downloads blocks. A protocol violation resets the stream; repeated ones close the connection."""
 
     def __init__(self, node: Node, blocks: Blocks) -> None:
         self._node = node
@@ -54,23 +54,23 @@ class Bitswap:
         node.connections.link_watchers.append(self._recommend)
 
     async def run(self) -> None:
-        """Runs until cancelled. Named readers may stay connected also while they want nothing."""
-        with ExitStack() as stay:
+        """Run until cancelled. Peers in `blob_readers` may stay connected while idle."""
+        with ExitStack() as stack:
             for peer in self._readers - {ANYONE}:
-                stay.enter_context(self._node.neighbours.kept(PeerId(peer), "may read blobs"))
+                stack.enter_context(self._node.neighbours.kept(PeerId(peer), "authorized blob reader"))
             await self._serving.run()
 
     def _recommend(self, link: Link) -> None:
-        """Tells a named reader of a block that we have, as if it had asked.
+        """Send an unsolicited HAVE to a peer listed in `blob_readers`.
 
-        Kubo looks for blocks at those peers alone that had one before, beside those near to it and those of its config.
+        Kubo only sends wants to peers that have had a block before, to nearby peers and to those in its configuration.
         """
         if link.peer in self._readers:
             self._serving.heed(link, (Want(EMPTY_BLOCK, "have"),), replaces=False)
 
     @asynccontextmanager
     async def download(self, cid: Cid, source: str) -> AsyncGenerator[Download]:
-        """A file from a peer, as `coterie.ports.network.Exchange` says."""
+        """Download a file from a peer. See `coterie.ports.network.Exchange`."""
         async with self._downloads.file(link_of(cid), await self._downloads.connect(source)) as download:
             yield download
 
@@ -78,7 +78,7 @@ class Bitswap:
         return self._node.is_member(peer) or ANYONE in self._readers or peer in self._readers
 
     async def _listen(self, link: Link, stream: "INetStream") -> None:
-        """Hears one inbound stream to its end."""
+        """Read an inbound stream until it ends."""
         if self._streams[link.peer] >= STREAMS_MAX:
             self._node.tally.dropped["too many bitswap streams"] += 1
             await abandon(stream)
@@ -105,7 +105,7 @@ class Bitswap:
             await self._rest(link.peer, message)
 
     async def _rest(self, peer: PeerId, message: BitswapMessage) -> None:
-        """Makes peers wait that may have nothing, one by one, so that all of them together never keep us busy."""
+        """Delay untrusted peers one at a time, which bounds their combined CPU usage."""
         if self._is_welcome(peer):
             await trio.lowlevel.checkpoint()
             return

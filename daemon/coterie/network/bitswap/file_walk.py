@@ -1,4 +1,4 @@
-"""Fetching one file: which blocks to ask for next, and its bytes in their order. No I/O."""
+"""Traversal of a file's DAG: selects the blocks to request and yields the bytes in order. Performs no I/O."""
 
 import hashlib
 from collections import deque
@@ -10,11 +10,13 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.protobuf import RAW_PREFIX, DagNode, decode_node_untrusted, digest_untrusted
 
 AHEAD_MAX: Final = 32
-"""Blocks that are asked for, or wait for those before them: 8 MiB, as most files are cut. The next one is always."""
+"""The maximum number of requested or buffered blocks (8 MiB at the usual chunk size). The next block in order is always
+requested.
+"""
 
 
 class NoFile(Exception):
-    """The CID names something else, most likely a directory."""
+    """The CID refers to something other than a file, usually a directory."""
 
     def __init__(self, node: DagNode) -> None:
         super().__init__(node.kind)
@@ -23,7 +25,7 @@ class NoFile(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Part:
-    """A block to come, with the bytes of the file that it must bring, or (`data`) such bytes."""
+    """A pending block with the number of file bytes it must contain, or received file bytes (`data`)."""
 
     cid: bytes = b""
     size_bytes: int | None = None
@@ -33,30 +35,30 @@ class _Part:
 
 
 class FileWalk:
-    """Goes through the tree of a file from left to right, whoever made it, and however it was cut."""
+    """A left-to-right traversal of a file's DAG, for any layout and chunking."""
 
     def __init__(self, root: bytes) -> None:
-        """`root` is a binary CID. Raises BadMessage for one that cannot be a file's."""
+        """Start at the binary CID `root`. Raise BadMessage if it cannot identify a file."""
         digest_untrusted(root)
         self._parts = deque([_Part(root)])
         self._asked: dict[bytes, list[_Part]] = {}
         self._held = 0
         self.size_bytes: int | None = None
-        """Known once the root has come."""
+        """The file size, available once the root block has arrived."""
 
     @property
     def done(self) -> bool:
-        """Was everything given out?"""
+        """Whether all bytes have been yielded."""
         return not self._parts
 
     @property
     def is_ready(self) -> bool:
-        """Is there something to give out?"""
+        """Whether bytes are available to yield."""
         return self._open() and self._parts[0].data is not None
 
     def ask(self) -> list[bytes]:
-        """The CIDs of the blocks to ask for now."""
-        ahead, wanted = list[_Part](), list[bytes]()
+        """Return the CIDs of the blocks to request now."""
+        ahead, cids = list[_Part](), list[bytes]()
         while len(ahead) < AHEAD_MAX and self._open():
             part = self._parts.popleft()
             ahead.append(part)
@@ -64,37 +66,40 @@ class FileWalk:
                 break
             if part.data is None and not part.asked:
                 part.asked = True
-                same = self._asked.setdefault(digest_untrusted(part.cid), [])
-                same.append(part)
-                if len(same) == 1:
-                    wanted.append(part.cid)
+                duplicates = self._asked.setdefault(digest_untrusted(part.cid), [])
+                duplicates.append(part)
+                if len(duplicates) == 1:
+                    cids.append(part.cid)
         self._parts.extendleft(reversed(ahead))
-        return wanted
+        return cids
 
     def wants(self, cid: bytes) -> bool:
-        """Was this block asked for, and has it not come?"""
+        """Return whether the block was requested and has not arrived yet."""
         return cid[-32:] in self._asked
 
     def missing(self) -> list[bytes]:
-        """The CIDs of the blocks that were asked for and have not come."""
+        """Return the CIDs of the requested blocks that have not arrived yet."""
         return [parts[0].cid for parts in self._asked.values()]
 
     def take(self, block: bytes) -> bool:
-        """Takes a block in; False if it was not asked for. Raises NoFile, and BadMessage if the file is not sound."""
+        """Add a block, or return False if it was not requested.
+
+        Raise NotAFileError, or BadMessage if the file is malformed.
+        """
         parts = self._asked.pop(hashlib.sha256(block).digest(), ())
         for part in parts:
             self._resolve(part, block)
         return bool(parts)
 
     def ready(self) -> Iterator[bytes]:
-        """The bytes that can be given out."""
+        """Yield the bytes that are available in order."""
         while self.is_ready:
             if data := self._parts.popleft().data:
                 self._held -= 1
                 yield data
 
     def _open(self) -> bool:
-        """Puts what is in the first part in its place; False when there is no part any more."""
+        """Replace the first part with its children. Return False if no parts remain."""
         while self._parts and self._parts[0].within:
             self._parts.extendleft(reversed(self._parts.popleft().within))
         return bool(self._parts)
@@ -113,9 +118,9 @@ class FileWalk:
         if part.size_bytes is None:
             self.size_bytes = size
         elif part.size_bytes != size:
-            raise BadMessage(f"a part of the file has {size} bytes where {part.size_bytes} were announced")
+            raise BadMessage(f"a part of the file has {size} bytes, expected {part.size_bytes}")
 
     def _parts_of(self, node: DagNode) -> list[_Part]:
-        """None without bytes: a small tree of them could keep us busy for ever."""
-        below = [_Part(link.cid, link.size_bytes) for link in node.links if link.size_bytes]
-        return [_Part(data=node.data), *below] if below and node.data else below
+        """Return the non-empty children of `node`. A small DAG of empty links could take forever to traverse."""
+        children = [_Part(link.cid, link.size_bytes) for link in node.links if link.size_bytes]
+        return [_Part(data=node.data), *children] if children and node.data else children

@@ -1,4 +1,4 @@
-"""The messages of bitswap, and their way over a stream: wishes for blocks, offers of blocks, and the blocks."""
+"""Encoding and framing of Bitswap messages: wants, block presences and blocks."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -16,28 +16,28 @@ if TYPE_CHECKING:
 
 PROTOCOL: Final = "/ipfs/bitswap/1.2.0"
 BLOCK_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The largest block that IPFS nodes take and send."""
+"""The largest block that IPFS nodes accept or send."""
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 CID_BYTES_MAX: Final = 128
 WANTS_MAX: Final = 4096
-"""Read of one message, the most urgent first. Kubo sends up to 2 MiB of them."""
+"""The maximum number of wants read per message, highest priority first. Kubo sends up to 2 MiB of wants."""
 DIGEST_BYTES: Final = 32
-"""Only SHA-256 is spoken of; a CID ends in it."""
+"""The digest length at the end of a CID. Only SHA-256 is supported."""
 
 
 @dataclass(frozen=True, slots=True)
 class Want:
-    """A block that somebody would like, or would like to know of, or (`cancel`) no longer wants."""
+    """A wantlist entry: a request for a block or its presence, or a cancellation."""
 
     cid: bytes
     kind: Literal["block", "have", "cancel"] = "block"
     or_told: bool = True
-    """Asks for an answer also if the block is not there."""
+    """Whether to respond with DONT_HAVE if the block is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class BitswapMessage:
-    """A message of either side. With `replaces` its wants are all that there are, and earlier ones are void."""
+    """A Bitswap message. If `replaces` is set, `wants` is the full wantlist and supersedes earlier wants."""
 
     wants: tuple[Want, ...] = ()
     replaces: bool = False
@@ -47,21 +47,21 @@ class BitswapMessage:
 
 
 def decode_message_untrusted(data: bytes) -> BitswapMessage:
-    """Decodes the message of a peer. Raises BadMessage."""
+    """Decode a peer's message. Raise BadMessage if it is malformed."""
     try:
-        read = Pb.FromString(data)
+        message = Pb.FromString(data)
     except DecodeError:
-        raise BadMessage("not a bitswap message") from None
-    entries = [entry for entry in read.wantlist.entries if len(entry.block) <= CID_BYTES_MAX]
+        raise BadMessage("invalid Bitswap message") from None
+    entries = [entry for entry in message.wantlist.entries if len(entry.block) <= CID_BYTES_MAX]
     if len(entries) > WANTS_MAX:
         entries = sorted(entries, key=lambda entry: (not entry.cancel, -entry.priority))[:WANTS_MAX]
-    presences = read.blockPresences[:WANTS_MAX]
+    presences = message.blockPresences[:WANTS_MAX]
     return BitswapMessage(
         wants=tuple(map(_want, entries)),
-        replaces=read.wantlist.full,
-        blocks=(*(block.data for block in read.payload), *read.blocks),
-        present=tuple(each.cid for each in presences if each.type == Pb.Have),
-        absent=tuple(each.cid for each in presences if each.type == Pb.DontHave),
+        replaces=message.wantlist.full,
+        blocks=(*(block.data for block in message.payload), *message.blocks),
+        present=tuple(presence.cid for presence in presences if presence.type == Pb.Have),
+        absent=tuple(presence.cid for presence in presences if presence.type == Pb.DontHave),
     )
 
 
@@ -72,40 +72,40 @@ def _want(entry: Pb.Wantlist.Entry) -> Want:
 
 
 def encode_wants(wants: Iterable[Want]) -> bytes:
-    """Additions to what we want of a peer, the most urgent first."""
-    written = Pb()
+    """Encode a wantlist update from `wants`, which are ordered by descending priority."""
+    message = Pb()
     for number, want in enumerate(wants):
-        written.wantlist.entries.add(
+        message.wantlist.entries.add(
             block=want.cid,
             priority=WANTS_MAX - number,
             cancel=want.kind == "cancel",
             wantType=Pb.Wantlist.Have if want.kind == "have" else Pb.Wantlist.Block,
             sendDontHave=want.or_told,
         )
-    return written.SerializeToString()
+    return message.SerializeToString()
 
 
 def encode_answers(blocks: Sequence[tuple[bytes, bytes]], present: Iterable[bytes], absent: Iterable[bytes]) -> bytes:
-    """Blocks as (the CID under which each was wanted, its bytes), and which others we have or don't have."""
-    written = Pb()
+    """Encode `blocks`, given as (requested CID, data) pairs, and the HAVE and DONT_HAVE presences."""
+    message = Pb()
     for cid, data in blocks:
-        written.payload.add(prefix=cid_prefix(cid), data=data)
+        message.payload.add(prefix=cid_prefix(cid), data=data)
     for cid in present:
-        written.blockPresences.add(cid=cid, type=Pb.Have)
+        message.blockPresences.add(cid=cid, type=Pb.Have)
     for cid in absent:
-        written.blockPresences.add(cid=cid, type=Pb.DontHave)
-    return written.SerializeToString()
+        message.blockPresences.add(cid=cid, type=Pb.DontHave)
+    return message.SerializeToString()
 
 
 def cid_prefix(cid: bytes) -> bytes:
-    """The CID without its digest: version, codec, hash and length. That of version 0 is written out."""
+    """Return the CID's version, codec, hash function and digest length. The CIDv0 prefix is made explicit."""
     return b"\x00\x70\x12\x20" if cid.startswith(b"\x12\x20") else cid[:-DIGEST_BYTES]
 
 
 class BlockReader(MessageReader):
-    """A `MessageReader` whose limit, `bytes_max`, may change from message to message.
+    """A `MessageReader` whose size limit, `bytes_max`, can change between messages.
 
-    A message that is longer, but not too long for bitswap, is passed over and comes out empty.
+    A message above that limit but within the Bitswap limit is skipped and returned as empty bytes.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class BlockReader(MessageReader):
         timeout_s: float,
         on_progress: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_progress` is told of every piece that comes, since a block may take long."""
+        """`on_progress` is called after every read, because a whole block may take a long time to arrive."""
         super().__init__(stream, MESSAGE_BYTES_MAX, timeout_s)
         self._bytes_max = bytes_max
         self._on_progress = on_progress
@@ -129,11 +129,11 @@ class BlockReader(MessageReader):
         return 0
 
     async def _more(self, wait_s: float) -> bool:
-        has_come = await super()._more(wait_s)
+        has_data = await super()._more(wait_s)
         self._on_progress()
-        return has_come
+        return has_data
 
 
 async def write_message(stream: "INetStream", message: bytes, timeout_s: float) -> None:
-    """Writes all of it, or raises StreamBroken."""
+    """Write the whole message or raise StreamBroken."""
     await write(stream, sized(message), timeout_s)

@@ -1,4 +1,4 @@
-"""Gives blocks to those who may have them, the oldest wish first. For all others we are a peer that has none."""
+"""Serves blocks to authorized peers, oldest want first. Other peers are told that no block is available."""
 
 import hashlib
 from collections.abc import Callable, Sequence
@@ -24,21 +24,21 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 LEDGER_MAX: Final = 1024
-"""The wants of a peer that are remembered, as many as Kubo does. What is beyond is asked for again."""
+"""The maximum number of wants stored per peer, as in Kubo. The peer resends any that are dropped."""
 
 EMPTY_BLOCK: Final = RAW_PREFIX + hashlib.sha256().digest()
-"""The empty block, which every peer has."""
+"""The CID of the empty block, which every peer has."""
 CLIENTS_MAX: Final = 64
-"""Peers that want something at the same time."""
+"""The maximum number of peers served concurrently."""
 ANSWER_BYTES: Final = 256 * 1024
-"""A message is sent once it has as much."""
+"""The size at which a response is sent."""
 ANSWERS_MAX: Final = 256
 LINGER_S: Final = 5.0
-"""The wait for a peer's next wish before its stream is closed."""
+"""How long to wait for a peer's next want before closing its stream."""
 
 
 class OpenWishes:
-    """The open wishes of a peer."""
+    """The outstanding wants of a peer."""
 
     def __init__(self) -> None:
         self._wants: dict[bytes, Want] = {}
@@ -47,39 +47,36 @@ class OpenWishes:
         return len(self._wants)
 
     def heed(self, wants: Sequence[Want], replaces: bool) -> int:
-        """Adds and cancels; returns how many found no room."""
+        """Apply additions and cancellations. Return the number of wants dropped because the list is full."""
         if replaces:
             self._wants.clear()
-        forgotten = 0
+        dropped = 0
         for want in wants:
             if want.kind == "cancel":
                 self._wants.pop(want.cid, None)
             elif want.cid in self._wants or len(self._wants) < LEDGER_MAX:
                 self._wants[want.cid] = want
             else:
-                forgotten += 1
-        return forgotten
+                dropped += 1
+        return dropped
 
     def next(self) -> Want | None:
-        """Takes the oldest wish out."""
         return self._wants.pop(next(iter(self._wants))) if self._wants else None
 
 
 class NoBlocks:
-    """The `Blocks` of a peer that has none."""
+    """An empty `Blocks` implementation."""
 
     async def has(self, digest: bytes) -> bool:
-        """False for every block."""
         return False
 
     async def read(self, digest: bytes) -> bytes | None:
-        """None for every block."""
         return None
 
 
 @dataclass(slots=True, eq=False)
 class _Client:
-    """A peer that wants something."""
+    """A peer with outstanding wants."""
 
     link: Link
     ledger: OpenWishes = field(default_factory=OpenWishes)
@@ -88,7 +85,7 @@ class _Client:
 
 
 class BlockServing:
-    """Serves blocks: each peer that wants some has a task and a stream of our own."""
+    """Serves blocks, using one task and one outbound stream per requesting peer."""
 
     def __init__(self, node: Node, blocks: Blocks, may_read: Callable[[PeerId], bool]) -> None:
         self._node = node
@@ -98,7 +95,7 @@ class BlockServing:
         self._send, self._new = trio.open_memory_channel[_Client](CLIENTS_MAX)
 
     def heed(self, link: Link, wants: Sequence[Want], replaces: bool) -> None:
-        """Takes note of what a peer wants; it is answered in its turn."""
+        """Record a peer's wants, to be served in order."""
         client = self._clients.get(link.peer)
         if client is None:
             if len(self._clients) >= CLIENTS_MAX:
@@ -108,21 +105,21 @@ class BlockServing:
             self._send.send_nowait(client)
         if client.link.connection.is_closed:
             client.link, client.stream = link, None
-        if forgotten := client.ledger.heed(wants, replaces):
-            self._node.tally.dropped["too many blocks wanted"] += forgotten
+        if dropped := client.ledger.heed(wants, replaces):
+            self._node.tally.dropped["too many blocks wanted"] += dropped
         client.news.set()
 
     async def run(self) -> None:
-        """Serves until cancelled."""
+        """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             async for client in self._new:
                 nursery.start_soon(self._serve, client)
 
     async def _serve(self, client: _Client) -> None:
         peer = client.link.peer
-        with ExitStack() as stay:
+        with ExitStack() as stack:
             if self._may_read(peer) and not self._node.is_member(peer):
-                stay.enter_context(self._node.neighbours.kept(peer, "reads blobs"))
+                stack.enter_context(self._node.neighbours.kept(peer, "blob reader"))
             try:
                 await self._answer_all(client)
             except StreamBroken as error:
@@ -133,44 +130,44 @@ class BlockServing:
                     await finish(client.stream)
 
     async def _answer_all(self, client: _Client) -> None:
-        """Answers until the peer has wanted nothing for a while."""
+        """Respond to wants until the peer has been idle for `LINGER_S`."""
         try:
             while True:
-                with trio.move_on_after(LINGER_S) as patience:
+                with trio.move_on_after(LINGER_S) as timeout:
                     await client.news.wait()
-                if patience.cancelled_caught:
+                if timeout.cancelled_caught:
                     return
                 client.news = trio.Event()
                 while client.ledger:
-                    if answer := await self._answer(client):
-                        await self._write(client, answer)
+                    if response := await self._answer(client):
+                        await self._write(client, response)
         finally:
             del self._clients[client.link.peer]
 
     async def _answer(self, client: _Client) -> bytes:
-        """The next message; empty if there is nothing to say."""
+        """Return the next response, or empty bytes if there is nothing to send."""
         blocks, size = list[tuple[bytes, bytes]](), 0
         present, absent = list[bytes](), list[bytes]()
         while size < ANSWER_BYTES and len(blocks) + len(present) + len(absent) < ANSWERS_MAX:
             if (want := client.ledger.next()) is None:
                 break
-            found = await self._find(client.link.peer, want)
-            if isinstance(found, bytes):
-                blocks.append((want.cid, found))
-                size += len(found)
-            elif found:
+            result = await self._find(client.link.peer, want)
+            if isinstance(result, bytes):
+                blocks.append((want.cid, result))
+                size += len(result)
+            elif result:
                 present.append(want.cid)
             elif want.or_told:
                 absent.append(want.cid)
         return encode_answers(blocks, present, absent) if blocks or present or absent else b""
 
     async def _find(self, peer: PeerId, want: Want) -> bytes | bool:
-        """The block, or whether it is here if that is the question."""
+        """Return the block's data for a want-block, True for a matching want-have, and False if it is unavailable."""
         if not self._may_read(peer):
             return False
         try:
             digest = digest_untrusted(want.cid)
-        except BadMessage:  # a block of another kind, which others may have
+        except BadMessage:  # Unsupported kind of CID; other peers may have the block.
             return False
         if want.cid == EMPTY_BLOCK:
             return want.kind == "have" or b""
@@ -180,16 +177,16 @@ class BlockServing:
         return False if data is None else data
 
     async def _write(self, client: _Client, message: bytes) -> None:
-        """Writes on the stream that stands, or on a new one if the peer has come back on another connection."""
+        """Write to the current stream, or to a new one if the peer has reconnected."""
         settings = self._node.settings
         while True:
-            tried = client.link
+            link = client.link
             try:
                 if client.stream is None:
-                    client.stream = await open_stream(tried.connection, PROTOCOL, settings.stream_open_timeout_s)
+                    client.stream = await open_stream(link.connection, PROTOCOL, settings.stream_open_timeout_s)
                 await write_message(client.stream, message, settings.write_timeout_s)
             except StreamBroken:
-                if client.link is tried:
+                if client.link is link:
                     raise
             else:
                 return

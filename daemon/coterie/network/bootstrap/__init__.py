@@ -1,1 +1,1 @@
-"""Finds a first peer, and others when too few are connected, by one method after the other. Keeps no connections."""
+"""Finds peers at startup and when too few are connected, trying each method in turn. Does not maintain connections."""

@@ -1,4 +1,4 @@
-"""Looks for peers at the start and whenever connections run low; when nobody is there, again later, and less often."""
+"""Searches for peers at startup and whenever too few are connected, retrying with exponential backoff."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,41 +24,41 @@ log = structlog.get_logger(__name__)
 
 NEEDS: Final[Mapping[Need, str]] = {
     "members": "members",
-    "named": "peers of `bootstrap`",
+    "named": "peers listed in `bootstrap`",
     "neighbours": "public IPFS nodes",
 }
-"""The kinds of peers that may be lacking, in the words of the settings."""
+"""The display names of the kinds of peers that may be needed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BootstrapSettings:
-    """The times between searches, in seconds."""
+    """Connection targets and search intervals. Times are in seconds."""
 
     search: SearchSettings = field(default_factory=SearchSettings)
     members_wanted: int = 3
-    """Connected members, or all that there are: with fewer, more are looked for."""
+    """Search when fewer members than this are connected, unless the coterie has no more members."""
     neighbours_wanted: int = 2
-    """Connected strangers, where they may be spoken with."""
+    """The target number of connected neighbors, if the public network is enabled."""
     check_interval_s: float = 5.0
-    """The time until low connections are noticed. Members that were lost are dialled at once anyway."""
+    """The interval between checks of the connection count. Lost members are redialed immediately regardless."""
     retry_base_s: float = 5.0
     retry_cap_s: float = 600.0
 
 
 class Bootstrapper:
-    """A part of the adapter."""
+    """The network component that schedules search rounds."""
 
     def __init__(
         self,
         node: "Node",
-        acquaintances: Acquaintances,
+        handshake: Acquaintances,
         methods: Iterable[Method],
         settings: BootstrapSettings,
         history_file: Path | None,
     ) -> None:
-        """`history_file` keeps what was tried over restarts."""
+        """`history_file` persists the attempts across restarts."""
         self._node = node
-        self._acquaintances = acquaintances
+        self._acquaintances = handshake
         self._settings = settings
         self._methods = tuple(methods)
         self._history = History(history_file)
@@ -72,66 +72,66 @@ class Bootstrapper:
         node.reporters.bootstrap = self.report
 
     def history(self) -> Sequence[Try]:
-        """The latest attempts, oldest first."""
+        """Return the most recent attempts, oldest first."""
         return self._history.since()
 
     async def look_now(self) -> Sequence[Try]:
-        """Has a round run, also if nobody is lacking, and returns what was tried in it."""
-        began_ms = self._node.wall_ms()
+        """Run a search round even if no peer is needed, and return its attempts."""
+        started_ms = self._node.wall_ms()
         self._node.neighbours.start_afresh()
         if not self._searching:
             self._wishes.set()
         await self._round_ended.wait()
-        return self._history.since(began_ms)
+        return self._history.since(started_ms)
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         async with trio.open_nursery() as nursery:
-            wanted = self._settings
+            settings = self._settings
             connector = NodeConnector(
                 self._node,
                 Names(self._node.settings.dns_server),
                 self._acquaintances,
                 nursery,
-                wanted.members_wanted,
-                wanted.neighbours_wanted,
+                settings.members_wanted,
+                settings.neighbours_wanted,
                 self._history.add,
             )
-            search = Search(wanted.search, self._methods, connector, self._history.add, self._node.wall_ms)
+            search = Search(settings.search, self._methods, connector, self._history.add, self._node.wall_ms)
             while True:
-                moved = self._node.addresses.changed
+                addresses_changed = self._node.addresses.changed
                 due = trio.current_time() >= self._next_at
                 if self._wishes.is_set() or (due and self._can_find(connector.lacking())):
                     await self._look(search, connector)
                 elif not connector.lacking():
                     self._failures = 0
-                await self._wait(moved)
+                await self._wait(addresses_changed)
 
-    def _can_find(self, lacking: frozenset[Need]) -> bool:
-        return any(method.finds & lacking for method in self._methods)
+    def _can_find(self, needs: frozenset[Need]) -> bool:
+        return any(method.finds & needs for method in self._methods)
 
-    async def _wait(self, moved: trio.Event) -> None:
-        """Waits until the next check is due, somebody asks, or this machine moved: then what failed may work now."""
-        left_s = max(0.0, self._next_at - trio.current_time())
-        with trio.move_on_after(min(left_s or self._settings.check_interval_s, self._settings.check_interval_s)):
+    async def _wait(self, addresses_changed: trio.Event) -> None:
+        """Wait for the next check, a search request or an address change. An address change resets the backoff."""
+        remaining_s = max(0.0, self._next_at - trio.current_time())
+        with trio.move_on_after(min(remaining_s or self._settings.check_interval_s, self._settings.check_interval_s)):
             async with trio.open_nursery() as nursery:
-                for event in (moved, self._wishes):
+                for event in (addresses_changed, self._wishes):
                     nursery.start_soon(_end_when, event, nursery.cancel_scope)
-        if moved.is_set():
+        if addresses_changed.is_set():
             self._failures, self._next_at = 0, float("-inf")
 
     async def _look(self, search: Search, connector: NodeConnector) -> None:
         self._wishes, self._searching = trio.Event(), True
-        began_ms = self._node.wall_ms()
+        started_ms = self._node.wall_ms()
         reached = await search.run()
-        lacking = connector.lacking()
+        needs = connector.lacking()
         self._searching = False
-        self._failures = self._failures + 1 if lacking else 0
+        self._failures = self._failures + 1 if needs else 0
         self._ended_at = trio.current_time()
         self._next_at = self._ended_at + self._backoff_s()
-        before, self._last = self._last, _outcome(reached, lacking)
+        before, self._last = self._last, _outcome(reached, needs)
         emit = log.debug if self._last == before else log.info  # report an unchanged outcome only once
-        emit("peer search finished", outcome=self._last, attempts=len(self._history.since(began_ms)))
+        emit("peer search finished", outcome=self._last, attempts=len(self._history.since(started_ms)))
         try:
             self._history.save()
         except DiskFailed as error:
@@ -140,19 +140,19 @@ class Bootstrapper:
         self._round_ended = trio.Event()
 
     def _backoff_s(self) -> float:
-        """Exponential, with jitter, so that a coterie does not look as one after a power cut."""
+        """Return an exponential delay with jitter, so that members do not search in lockstep after a power outage."""
         settings = self._settings
-        longest_s = compute_backoff(min(self._failures, 16), settings.retry_base_s, settings.retry_cap_s)
-        return longest_s * self._node.rng.uniform(0.5, 1.0)
+        delay_max_s = compute_backoff(min(self._failures, 16), settings.retry_base_s, settings.retry_cap_s)
+        return delay_max_s * self._node.rng.uniform(0.5, 1.0)
 
     def _watch(self, attempt: "Attempt") -> None:
-        """Whatever is dialled while a search runs belongs to its history; members that are away are dialled anyway."""
+        """Record dials made during a search. Routine reconnect attempts at other times are not recorded."""
         if self._searching:
             age_ms = round(1000 * (trio.current_time() - attempt.began))
             self._history.add(try_of(attempt, self._node.wall_ms() - age_ms))
 
     def report(self) -> BootstrapReport:
-        """The report for `coterie network status`."""
+        """Return the report for `coterie network status`."""
         now = trio.current_time()
         waiting = self._failures > 0
         return BootstrapReport(
@@ -168,9 +168,9 @@ async def _end_when(event: trio.Event, scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
-def _outcome(reached: int, lacking: frozenset[Need]) -> str:
-    """Describes the outcome of a round to people."""
-    if not lacking:
-        return "all that were wanted are connected"
-    missing = " and ".join(NEEDS[need] for need in sorted(lacking))
-    return f"reached {reached}, still too few {missing}" if reached else f"reached nobody, too few {missing}"
+def _outcome(reached: int, needs: frozenset[Need]) -> str:
+    """Describe the outcome of a search round."""
+    if not needs:
+        return "all required peers are connected"
+    missing = " and ".join(NEEDS[need] for need in sorted(needs))
+    return f"reached {reached}, still too few {missing}" if reached else f"no peers reached, too few {missing}"

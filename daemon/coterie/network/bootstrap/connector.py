@@ -1,4 +1,4 @@
-"""The connected peers, the lacking ones, and the results of each search's dials."""
+"""Connects a search to the running node: reports which peers are needed, dials them and records the results."""
 
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
@@ -18,104 +18,104 @@ if TYPE_CHECKING:
     from coterie.network.node import Node
 
 USE: Final = "bootstrap"
-"""The use of strangers that were reached here, for which they are kept."""
+"""The purpose under which non-members reached by bootstrapping are kept as neighbors."""
 
 
 class NodeConnector:
-    """The `PeerConnector` of a search, on a running node."""
+    """The `PeerConnector` implementation for a running node."""
 
     def __init__(
         self,
         node: "Node",
-        names: Names,
-        acquaintances: Acquaintances,
+        resolver: Names,
+        handshake: Acquaintances,
         nursery: trio.Nursery,
-        members_wanted: int,
-        neighbours_wanted: int,
-        note: Callable[[Try], None],
+        members_min: int,
+        neighbors_min: int,
+        record: Callable[[Try], None],
     ) -> None:
         self._node = node
-        self._names = names
-        self._acquaintances = acquaintances
+        self._names = resolver
+        self._acquaintances = handshake
         self._nursery = nursery
-        self._members_wanted = members_wanted
-        self._neighbours_wanted = neighbours_wanted
-        self._note = note
+        self._members_wanted = members_min
+        self._neighbours_wanted = neighbors_min
+        self._note = record
         self._named = frozenset(map(peer_of, node.settings.bootstrap))
 
     def lacking(self) -> frozenset[Need]:
-        """The kinds of peers of which too few are connected."""
+        """Return the kinds of peers of which too few are connected."""
         node = self._node
         connected = node.connections.peers()
         others = _others(node.members(), node.own)
-        neighbours = sum(peer in node.neighbours for peer in connected)
-        lacking: set[Need] = set()
+        neighbor_count = sum(peer in node.neighbours for peer in connected)
+        needs: set[Need] = set()
         if not self._named <= connected | {node.own}:
-            lacking.add("named")
+            needs.add("named")
         if len(others & connected) < min(self._members_wanted, len(others)):
-            lacking.add("members")
-        if node.settings.public and neighbours < self._neighbours_wanted and self._needs_neighbours():
-            lacking.add("neighbours")
-        return frozenset(lacking)
+            needs.add("members")
+        if node.settings.public and neighbor_count < self._neighbours_wanted and self._needs_neighbours():
+            needs.add("neighbours")
+        return frozenset(needs)
 
     def _needs_neighbours(self) -> bool:
-        """Do we need strangers? They lead into the DHT, say how others can reach us, and relay where nobody can."""
+        """Return whether neighbors are needed to join the DHT, determine reachability or act as relays."""
         dht, nat, relay = self._node.reporters.dht, self._node.reporters.nat, self._node.reporters.relay
         if dht is None or nat is None or relay is None or dht().peers < WIDTH:
             return True
         return nat().reachable != "yes" and not relay().relays
 
     def connected(self, peer: PeerId) -> bool:
-        """Is there a connection to `peer`?"""
         return self._node.connections.contact(peer) is not None
 
     async def dial(self, peer: PeerId, address: str, method: Method) -> bool:
-        """Tries one address, or those that its name stands for.
+        """Dial one address, resolving it first if it is a /dnsaddr name.
 
-        One of us is made an acquaintance; a stranger may stay if it was looked for as such.
+        Run the membership handshake with potential members. Keep a non-member as a neighbor if the method searches for
+        configured peers or neighbors.
         """
-        began, at_ms = trio.current_time(), self._node.wall_ms()
-        if self._node.neighbours.rests(peer, began):
+        started_at, at_ms = trio.current_time(), self._node.wall_ms()
+        if self._node.neighbours.rests(peer, started_at):
             return False
         try:
             addresses = await self._addresses(address, peer)
         except LookFailed as error:
-            duration_s = trio.current_time() - began
+            duration_s = trio.current_time() - started_at
             self._note(Try(at_ms, method.name, peer, address, "failed", str(error), duration_s))
             return False
         if not await self._node.dialler.dial(peer, addresses, method.name):
             return False
-        known = self._node.book.find(peer)
-        stranger = method.finds <= {"neighbours"} or (known is not None and known.kind == "neighbour")
-        one_of_us = not stranger and await self._acquaintances.meet(FoundPeer(peer, ()), method.name)
-        if not one_of_us and method.finds & {"named", "neighbours"}:
+        entry = self._node.book.find(peer)
+        is_non_member = method.finds <= {"neighbours"} or (entry is not None and entry.kind == "neighbour")
+        is_member = not is_non_member and await self._acquaintances.meet(FoundPeer(peer, ()), method.name)
+        if not is_member and method.finds & {"named", "neighbours"}:
             self._node.book.learn(peer, map(str, addresses), "found", "neighbour")
             self._nursery.start_soon(self._keep, peer)
         return True
 
     async def _addresses(self, address: str, peer: PeerId) -> "Sequence[Multiaddr]":
-        told = (dialable_untrusted(text, peer) for text in await self._names.resolve(address))
-        dialable = [address for address in told if address]
+        parsed = (dialable_untrusted(text, peer) for text in await self._names.resolve(address))
+        dialable = [address for address in parsed if address]
         if not dialable:
-            raise LookFailed("this peer has no way to dial such an address")
+            raise LookFailed("unsupported address type")
         return dialable
 
     async def _keep(self, peer: PeerId) -> None:
-        """Keeps a peer as a neighbour until the connection ends."""
-        contact = self._node.connections.contact(peer)
-        if contact is not None:
+        """Keep `peer` as a neighbor until the connection ends."""
+        session = self._node.connections.contact(peer)
+        if session is not None:
             with self._node.neighbours.kept(peer, USE):
-                await contact.gone.wait()
+                await session.gone.wait()
             if peer not in self._named:
                 self._node.neighbours.note_end(peer, trio.current_time())
 
 
-def _others(members: Collection[PeerId], own: PeerId) -> frozenset[PeerId]:
-    return frozenset(members) - {own}
+def _others(members: Collection[PeerId], local_peer: PeerId) -> frozenset[PeerId]:
+    return frozenset(members) - {local_peer}
 
 
 def try_of(attempt: "Attempt", at_ms: int) -> Try:
-    """A dial, as the history tells it."""
+    """Convert a dial attempt to a history entry."""
     return Try(
         at_ms, attempt.method, attempt.peer, attempt.address, attempt.outcome, attempt.reason, attempt.duration_s
     )

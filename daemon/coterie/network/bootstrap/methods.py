@@ -1,7 +1,7 @@
-"""The ways to find peers: their interface, and those that need nothing but addresses.
+"""The interface of peer discovery methods, and the methods that only need a list of addresses.
 
-An address may be a /dnsaddr name: TXT records hold its multiaddrs, which may name further names. `Names` resolves them.
-Format: https://github.com/multiformats/multiaddr/blob/master/protocols/DNSADDR.md
+An address may be a /dnsaddr name, whose TXT records contain multiaddrs or further names. `DnsaddrResolver` resolves
+them. Format: https://github.com/multiformats/multiaddr/blob/master/protocols/DNSADDR.md
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -20,22 +20,22 @@ from coterie.network.connections.peer_book import PeerBook
 from coterie_protocols.identity import PeerId
 
 Need = Literal["named", "members", "neighbours"]
-"""The kind of peers that are lacking: those that the owner named, members, or strangers of the public network."""
+"""A kind of peer that is needed: peers listed in `bootstrap`, members, or public nodes."""
 
 KNOWN_MAX: Final = 32
-"""Remembered peers that one round tries."""
+"""The maximum number of known peers tried per round."""
 RELAYS_MAX: Final = 4
-"""Relays that are asked for the same member."""
+"""The maximum number of relays tried per member."""
 
 PREFIX: Final = "dnsaddr="
 LOOKUP_TIMEOUT_S: Final = 5.0
 NAMES_MAX: Final = 16
-"""Names that one address may lead to, directly or not."""
+"""The maximum number of names resolved for one address, including nested names."""
 ADDRESSES_MAX: Final = 16
 
 
 class MethodPriority(IntEnum):
-    """The order in which methods are tried, lower first."""
+    """The order in which methods are tried, lowest first."""
 
     CUSTOM = 10
     REMEMBERED = 20
@@ -46,40 +46,40 @@ class MethodPriority(IntEnum):
 
 
 class Method(Protocol):
-    """A way to find peers."""
+    """A peer discovery method."""
 
     @property
     def name(self) -> str:
-        """The name for people."""
+        """The display name."""
         ...
 
     @property
     def priority(self) -> MethodPriority:
-        """The place in the order of methods."""
+        """The position in the order of methods."""
         ...
 
     @property
     def finds(self) -> frozenset[Need]:
-        """The kinds of peers that it may find."""
+        """The kinds of peers that the method can find."""
         ...
 
     async def look(self) -> Sequence[FoundPeer]:
-        """Finds peers to dial now; none if it knows nobody. Raises LookFailed. May take as long as `look_timeout_s`."""
+        """Return the peers to dial, if any, within `lookup_timeout_s`. Raise DiscoveryError on failure."""
         ...
 
 
 class LookFailed(Exception):
-    """A method could not even look, for a reason that people may want to know."""
+    """A discovery method failed. The message is shown to the user."""
 
 
 def peer_of(address: str) -> PeerId:
-    """The peer of an address that ends in /p2p/<id>."""
+    """Return the peer ID of an address that ends in /p2p/<id>."""
     return PeerId(address.rpartition("/p2p/")[2])
 
 
 @dataclass(frozen=True, slots=True)
 class CustomPeers:
-    """The peers that the owner named in `bootstrap`: members, or nodes of his own that know more."""
+    """The peers listed in the `bootstrap` setting: members or self-hosted bootstrap nodes."""
 
     addresses: Sequence[str]
     name: str = "custom"
@@ -87,13 +87,13 @@ class CustomPeers:
     finds: frozenset[Need] = frozenset({"named"})
 
     async def look(self) -> Sequence[FoundPeer]:
-        """The addresses in their order."""
+        """Return the peers in their configured order."""
         return [FoundPeer(peer_of(address), (address,)) for address in self.addresses]
 
 
 @dataclass(frozen=True, slots=True)
 class IpfsNodes:
-    """Public nodes, through which one gets into the DHT."""
+    """The public bootstrap nodes used to join the DHT."""
 
     addresses: Sequence[str]
     rng: Random
@@ -102,14 +102,14 @@ class IpfsNodes:
     finds: frozenset[Need] = frozenset({"neighbours"})
 
     async def look(self) -> Sequence[FoundPeer]:
-        """The addresses in any order: the first of the list has enough to do."""
+        """Return the nodes in random order to spread the load."""
         addresses = self.rng.sample(self.addresses, len(self.addresses))
         return [FoundPeer(peer_of(address), (address,)) for address in addresses]
 
 
 @dataclass(frozen=True, slots=True)
 class KnownPeers:
-    """Finds peers that were connected earlier: members, and strangers that served us."""
+    """Previously connected members and neighbors from the address book."""
 
     book: PeerBook
     members: Callable[[], Collection[PeerId]]
@@ -119,16 +119,16 @@ class KnownPeers:
     finds: frozenset[Need] = frozenset({"members", "neighbours"})
 
     async def look(self) -> Sequence[FoundPeer]:
-        """Members and neighbours that are away, the likeliest first."""
+        """Return the disconnected members and neighbors, those most likely to be online first."""
         members, connected = self.members(), self.connected()
-        known = [each.peer for each in self.book.peers() if each.kind == "neighbour" or each.peer in members]
-        away = [peer for peer in known if peer not in connected]
-        return [FoundPeer(peer, self.book.addresses(peer)) for peer in away[:KNOWN_MAX]]
+        candidates = [entry.peer for entry in self.book.peers() if entry.kind == "neighbour" or entry.peer in members]
+        disconnected = [peer for peer in candidates if peer not in connected]
+        return [FoundPeer(peer, self.book.addresses(peer)) for peer in disconnected[:KNOWN_MAX]]
 
 
 @dataclass(frozen=True, slots=True)
 class ThroughRelays:
-    """Asks those that are connected whether they can pass us on to members that we cannot find."""
+    """Tries connected peers as relays to members that cannot be reached directly."""
 
     book: PeerBook
     missing: Callable[[], Collection[PeerId]]
@@ -138,16 +138,16 @@ class ThroughRelays:
     finds: frozenset[Need] = frozenset({"members"})
 
     async def look(self) -> Sequence[FoundPeer]:
-        """Every missing member behind every relay that we know: who can be reached that way has a place there."""
-        here = [(peer, self.book.addresses(peer)) for peer in sorted(self.connected())]
-        relays = [f"{addresses[0]}/p2p/{peer}{CIRCUIT}" for peer, addresses in here if addresses]
+        """Return each missing member with a circuit address for each candidate relay, in case it has a reservation."""
+        candidates = [(peer, self.book.addresses(peer)) for peer in sorted(self.connected())]
+        relays = [f"{addresses[0]}/p2p/{peer}{CIRCUIT}" for peer, addresses in candidates if addresses]
         direct = tuple(relay for relay in relays if relay.count(CIRCUIT) == 1)[:RELAYS_MAX]
         return [FoundPeer(peer, direct) for peer in sorted(self.missing())[:KNOWN_MAX] if direct]
 
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryMethod:
-    """Asks a part of the adapter that finds members: those on the local network, or in the DHT."""
+    """A method that delegates to a discovery component (mDNS or the DHT)."""
 
     name: str
     priority: MethodPriority
@@ -155,26 +155,25 @@ class DiscoveryMethod:
     finds: frozenset[Need] = frozenset({"members"})
 
     async def look(self) -> Sequence[FoundPeer]:
-        """Returns the peers that `ask` finds."""
         return await self.ask()
 
 
 class Names:
-    """Asks a DNS server: the given one (`host` or `host:port`), or those of the system."""
+    """Resolves /dnsaddr names using the given DNS server (`host` or `host:port`) or the system's servers."""
 
     def __init__(self, server: str | None) -> None:
         self._server = server
 
     async def resolve(self, address: str) -> tuple[str, ...]:
-        """The addresses behind `address`, which ends in /p2p/<id>, each with that same end. Others are themselves.
+        """Resolve a /dnsaddr address to the multiaddrs with the same /p2p/<id> suffix.
 
-        Raises LookFailed if the name has none, or nobody answers.
+        Other addresses are returned unchanged. Raise DiscoveryError if the lookup fails or finds no address.
         """
         if parts_of(address)[0] != "dnsaddr":
             return (address,)
         suffix = "/p2p/" + address.rpartition("/p2p/")[2]
-        names, found = [parts_of(address)[1]], set[str]()
-        for number, name in enumerate(names):  # which grows while we go through it
+        names, resolved = [parts_of(address)[1]], set[str]()
+        for number, name in enumerate(names):  # The list grows during iteration.
             if number >= NAMES_MAX:
                 break
             for text in await self._ask(name):
@@ -182,26 +181,26 @@ class Names:
                 if not text.endswith(suffix) or len(text) > ADDRESS_CHARACTERS_MAX:
                     continue
                 if parts[0] != "dnsaddr":
-                    found.add(text)
+                    resolved.add(text)
                 elif parts[1] not in names:
                     names.append(parts[1])
-        if not found:
-            raise LookFailed(f"{names[0]} names no address of this peer")
-        return tuple(sorted(found)[:ADDRESSES_MAX])  # a DNS answer has no order
+        if not resolved:
+            raise LookFailed(f"{names[0]} has no address for this peer")
+        return tuple(sorted(resolved)[:ADDRESSES_MAX])  # DNS records are unordered.
 
     async def _ask(self, name: str) -> Sequence[str]:
         try:
             with trio.fail_after(LOOKUP_TIMEOUT_S):
-                answer = await self._resolver().resolve(f"_dnsaddr.{name}", "TXT", search=False)
+                response = await self._resolver().resolve(f"_dnsaddr.{name}", "TXT", search=False)
         except trio.TooSlowError:
-            raise LookFailed(f"no DNS server answers about {name}") from None
+            raise LookFailed(f"DNS lookup of {name} timed out") from None
         except (dns.exception.DNSException, OSError) as error:
             raise LookFailed(f"{name}: {error}") from error
-        texts = (b"".join(record.strings).decode(errors="replace") for record in answer)
-        return [text.removeprefix(PREFIX) for text in texts if text.startswith(PREFIX + "/")]
+        values = (b"".join(record.strings).decode(errors="replace") for record in response)
+        return [text.removeprefix(PREFIX) for text in values if text.startswith(PREFIX + "/")]
 
     def _resolver(self) -> dns.asyncresolver.Resolver:
-        """A new one each time: the system's servers change when a laptop moves."""
+        """Create a resolver for each query, because the system's DNS servers change with the network."""
         resolver = dns.asyncresolver.Resolver(configure=self._server is None)
         resolver.lifetime = LOOKUP_TIMEOUT_S
         if self._server is not None:
@@ -211,7 +210,7 @@ class Names:
 
 
 def _host_and_port(server: str) -> tuple[str, int]:
-    """`192.0.2.53`, `192.0.2.53:5353`, `[2001:db8::53]` or `[2001:db8::53]:5353`."""
+    """Parse `192.0.2.53`, `192.0.2.53:5353`, `[2001:db8::53]` or `[2001:db8::53]:5353`."""
     host, colon, port = server.rpartition(":")
     if not colon or server.endswith("]"):
         return server.strip("[]"), 53

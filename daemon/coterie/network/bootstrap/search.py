@@ -1,6 +1,6 @@
-"""Looks for peers in rounds, method after method, until we lack nobody; and keeps the history of all attempts.
+"""Search rounds, which try each discovery method until no peer is needed, and the history of attempts.
 
-The history outlives a restart, since the reason for a failure may lie before one.
+The history is persisted because the cause of a failure may predate a restart.
 """
 
 import json
@@ -23,12 +23,12 @@ LINES_MAX: Final = 2 * TRIES_MAX
 
 Outcome = Literal["connected", "failed", "timeout", "outrun", "found nobody"]
 
-NOBODY: Final = "it knows nobody to try"
+NOBODY: Final = "no candidate peers"
 
 
 @dataclass(frozen=True, slots=True)
 class Try:
-    """A dial of an address, or a method that had none to offer. `at_ms` is Unix time; `peer` may be empty."""
+    """A dial attempt, or a method that produced no candidates. `at_ms` is Unix time; `peer` may be empty."""
 
     at_ms: int
     method: str
@@ -40,27 +40,28 @@ class Try:
 
 
 class History:
-    """The last `TRIES_MAX` tries, oldest first."""
+    """The last `ATTEMPTS_MAX` attempts, oldest first."""
 
     def __init__(self, file: Path | None) -> None:
-        """`file` keeps them; what is in it and cannot be read is forgotten."""
+        """Load the history from `file`, ignoring unreadable entries."""
         self._file = file
         self._tries: deque[Try] = deque(_read(file), maxlen=TRIES_MAX)
         self._new: deque[Try] = deque(maxlen=TRIES_MAX)
         self._lines = LINES_MAX
-        """The lines in the file. Those of an earlier process are written anew once, since their end may be torn."""
+        """The number of lines in the file. Starts at the limit to force a rewrite, as the last line may be
+        truncated.
+        """
 
-    def add(self, tried: Try) -> None:
-        """Takes note of one more."""
-        self._tries.append(tried)
-        self._new.append(tried)
+    def add(self, attempt: Try) -> None:
+        self._tries.append(attempt)
+        self._new.append(attempt)
 
     def since(self, at_ms: int = 0) -> tuple[Try, ...]:
-        """The attempts that began at `at_ms` or later."""
-        return tuple(tried for tried in self._tries if tried.at_ms >= at_ms)
+        """Return the attempts that started at or after `at_ms`."""
+        return tuple(attempt for attempt in self._tries if attempt.at_ms >= at_ms)
 
     def save(self) -> None:
-        """Adds what is new to the file, which is written anew when half of it is old. Raises DiskFailed."""
+        """Append unsaved attempts, or rewrite the file once half of it is obsolete. Raise DiskFailed on failure."""
         if self._file is None or not self._new:
             return
         if self._lines + len(self._new) > LINES_MAX:
@@ -73,8 +74,8 @@ class History:
         self._new.clear()
 
 
-def _lines_of(tries: Iterable[Try]) -> bytes:
-    return "".join(json.dumps(asdict(tried), ensure_ascii=False) + "\n" for tried in tries).encode()
+def _lines_of(attempts: Iterable[Try]) -> bytes:
+    return "".join(json.dumps(asdict(attempt), ensure_ascii=False) + "\n" for attempt in attempts).encode()
 
 
 def _read(file: Path | None) -> Iterator[Try]:
@@ -89,52 +90,52 @@ def _read(file: Path | None) -> Iterator[Try]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSettings:
-    """Limits of one round; times in seconds. Those of a single address are the dialler's."""
+    """The limits of a search round. Times are in seconds. Per-address timeouts are set by the dialer."""
 
     attempts_max: int = 3
-    """Addresses dialled at once."""
+    """The maximum number of concurrent dials."""
     round_timeout_s: float = 30.0
     look_timeout_s: float = 10.0
     lead_s: float = 2.0
-    """The time that a method has before the next one begins beside it."""
+    """How long a method runs before the next one starts in parallel."""
 
 
 class PeerConnector(Protocol):
-    """Tells which peers are connected, and connects others; see `connector.py`."""
+    """The connection state and dialing that a search needs. See `connector.py`."""
 
     def lacking(self) -> frozenset[Need]:
-        """The kinds of peers of which too few are connected."""
+        """Return the kinds of peers of which too few are connected."""
         ...
 
     def connected(self, peer: PeerId) -> bool:
-        """Is there a connection to `peer`?"""
+        """Return whether there is a connection to `peer`."""
         ...
 
     async def dial(self, peer: PeerId, address: str, method: Method) -> bool:
-        """Tries one address, and takes note of how it went."""
+        """Dial one address and record the outcome."""
         ...
 
 
 class Search:
-    """Runs rounds, one at a time."""
+    """Runs search rounds, one at a time."""
 
     def __init__(
         self,
         settings: SearchSettings,
         methods: Iterable[Method],
         connector: PeerConnector,
-        note: Callable[[Try], None],
+        record: Callable[[Try], None],
         wall_ms: Callable[[], int],
     ) -> None:
         self._settings = settings
         self._methods = sorted(methods, key=lambda method: method.priority)
         self._connector = connector
-        self._note = note
+        self._note = record
         self._wall_ms = wall_ms
         self._reached = 0
 
     async def run(self) -> int:
-        """Returns how many connections were made. A part of what was wanted is a success, too."""
+        """Run one round and return the number of new connections. A partial result is not an error."""
         self._reached = 0
         with trio.move_on_after(self._settings.round_timeout_s):
             async with trio.open_nursery() as nursery:
@@ -151,32 +152,32 @@ class Search:
         return bool(method.finds & self._connector.lacking())
 
     async def _use(self, method: Method, attempts: trio.Semaphore, done: trio.Event) -> None:
-        found = await self._look(method)
+        peers = await self._look(method)
         async with trio.open_nursery() as nursery:
-            for peer, address in [(each.peer, address) for each in found for address in each.addresses]:
+            for peer, address in [(info.peer, address) for info in peers for address in info.addresses]:
                 await attempts.acquire()
                 nursery.start_soon(self._attempt, method, peer, address, attempts)
         done.set()
 
     async def _attempt(self, method: Method, peer: PeerId, address: str, attempts: trio.Semaphore) -> None:
         try:
-            wanted = self._wants(method) and not self._connector.connected(peer)
-            if wanted and await self._connector.dial(peer, address, method):
+            is_needed = self._wants(method) and not self._connector.connected(peer)
+            if is_needed and await self._connector.dial(peer, address, method):
                 self._reached += 1
         finally:
             attempts.release()
 
     async def _look(self, method: Method) -> Sequence[FoundPeer]:
-        began, at_ms = trio.current_time(), self._wall_ms()
+        started_at, at_ms = trio.current_time(), self._wall_ms()
 
-        def failed(outcome: Outcome, reason: str) -> Sequence[FoundPeer]:
-            self._note(Try(at_ms, method.name, "", "", outcome, reason, trio.current_time() - began))
+        def record_failure(outcome: Outcome, reason: str) -> Sequence[FoundPeer]:
+            self._note(Try(at_ms, method.name, "", "", outcome, reason, trio.current_time() - started_at))
             return ()
 
         try:
             with trio.fail_after(self._settings.look_timeout_s):
-                return await method.look() or failed("found nobody", NOBODY)
+                return await method.look() or record_failure("found nobody", NOBODY)
         except trio.TooSlowError:
-            return failed("timeout", f"no result within {self._settings.look_timeout_s:g} s")
+            return record_failure("timeout", f"no result within {self._settings.look_timeout_s:g} s")
         except LookFailed as error:
-            return failed("failed", str(error))
+            return record_failure("failed", str(error))

@@ -1,1 +1,1 @@
-"""Decides which peers to dial, where and when, and remembers them. Does not look for unknown peers."""
+"""Decides which peers to dial, where and when, and stores their addresses. Does not discover new peers."""

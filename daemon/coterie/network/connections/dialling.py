@@ -1,6 +1,6 @@
-"""Dialling one peer at several addresses. The first that answers wins (RFC 8305, "happy eyeballs").
+"""Dials a peer at several addresses and keeps the first connection to succeed (Happy Eyeballs, RFC 8305).
 
-The library's own `connect` has no timeout, tries one address of each kind and then refuses the peer for a minute.
+py-libp2p's `connect` has no timeout, tries one address per transport and then backs off from the peer for a minute.
 """
 
 import os
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 Outcome = Literal["connected", "failed", "timeout", "outrun"]
-"""`outrun`: another address of the peer answered first, or nobody waited any longer."""
+"""The result of a dial. `outrun` means that another address connected first or the dial was cancelled."""
 
 Connect = Callable[["Multiaddr", ID], Awaitable[object]]
-"""Makes one connection to a peer at an address; raises whatever the library raises."""
+"""Opens one connection to a peer at an address. py-libp2p's exceptions propagate."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A dial of an address: its reason (`method`), and its outcome. `began` is of trio's clock."""
+    """A finished dial of one address. `method` names the initiator; `started_at` uses trio's clock."""
 
     peer: PeerId
     address: str
@@ -46,64 +46,63 @@ class Attempt:
 
 
 class Dialler:
-    """Dials at most `dials_max` addresses at once, for whatever part of the adapter asks."""
+    """The dialer shared by all components. Limits concurrent dials to `dials_max`."""
 
-    def __init__(self, settings: NetworkSettings, swarm: Swarm, connections: Connections, tally: Tally) -> None:
+    def __init__(self, settings: NetworkSettings, swarm: Swarm, connections: Connections, counters: Tally) -> None:
         self._settings = settings
         self._connections = connections
-        self._tally = tally
+        self._tally = counters
         self._denied = Denied(settings.deny)
         self._dials = trio.CapacityLimiter(settings.dials_max)
         self._under_way: dict[PeerId, trio.Event] = {}
         self.direct: Connect = swarm.dial_addr
         self.through_relay: Connect | None = None
-        """Dials addresses that end in /p2p-circuit; without it they fail."""
+        """Dials addresses that end in /p2p-circuit. If None, such dials fail."""
         self.watchers: list[Callable[[Attempt], None]] = []
-        """Each is told of every attempt that has ended."""
+        """Callbacks invoked for every finished attempt."""
 
     async def dial(self, peer: PeerId, addresses: "Sequence[Multiaddr]", method: str) -> bool:
-        """Is there a connection now? Returns after the timeouts and the leads at the latest.
+        """Dial `peer` and return whether it is connected. The duration is bounded by the timeouts and stagger delays.
 
-        While others dial the same peer, this waits for what they come to.
+        If another task is already dialing the peer, wait for its result first.
         """
-        while (under_way := self._under_way.get(peer)) is not None:
-            await under_way.wait()
+        while (pending := self._under_way.get(peer)) is not None:
+            await pending.wait()
             if self._connections.contact(peer):
                 return True
-        ended = self._under_way[peer] = trio.Event()
+        finished = self._under_way[peer] = trio.Event()
         try:
             await self._race(peer, addresses, method)
         finally:
             del self._under_way[peer]
-            ended.set()
+            finished.set()
         return self._connections.contact(peer) is not None
 
     def is_dialling(self, peer: PeerId) -> bool:
-        """Is a dial of `peer` under way?"""
         return peer in self._under_way
 
     async def _race(self, peer: PeerId, addresses: "Sequence[Multiaddr]", method: str) -> None:
         async with trio.open_nursery() as nursery:
-            before = trio.Event()
-            before.set()
+            previous_failed = trio.Event()
+            previous_failed.set()
             for address in addresses:
                 failed = trio.Event()
                 race = nursery.cancel_scope
-                nursery.start_soon(self._try, peer, address, method, before, failed, race)
-                before = failed
+                nursery.start_soon(self._try, peer, address, method, previous_failed, failed, race)
+                previous_failed = failed
 
     async def _try(
         self,
         peer: PeerId,
         address: "Multiaddr",
         method: str,
-        before: trio.Event,
+        previous_failed: trio.Event,
         failed: trio.Event,
         race: trio.CancelScope,
     ) -> None:
-        """Dials once the one before has failed or had its lead; the first success ends the race."""
+        """Dial after the previous attempt fails or the stagger delay expires. The first success cancels the race."""
         with trio.move_on_after(self._settings.dial_stagger_s):
-            await before.wait()
+            await previous_failed.wait()
         async with self._dials:
             if await self._attempt(peer, address, method):
                 race.cancel()
@@ -111,7 +110,7 @@ class Dialler:
                 failed.set()
 
     async def _attempt(self, peer: PeerId, address: "Multiaddr", method: str) -> bool:
-        began = trio.current_time()
+        started_at = trio.current_time()
         outcome: Outcome = "outrun"
         reason = ""
         settings = self._settings
@@ -122,25 +121,27 @@ class Dialler:
                 await self._connect(address, ID.from_base58(peer))
             outcome = "connected"
         except trio.TooSlowError:
-            outcome, reason = "timeout", f"no answer within {timeout_s:g} s"
-        except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
+            outcome, reason = "timeout", f"no response within {timeout_s:g} s"
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             outcome, reason = "failed", first_cause(error)
             if isinstance(innermost(error), trio.TooSlowError):
-                outcome, reason = "timeout", f"no answer within {settings.dial_timeout_s:g} s"
+                outcome, reason = "timeout", f"no response within {settings.dial_timeout_s:g} s"
         finally:
-            self._tell(Attempt(peer, str(address), method, outcome, reason, began, trio.current_time() - began))
+            self._tell(
+                Attempt(peer, str(address), method, outcome, reason, started_at, trio.current_time() - started_at)
+            )
         return outcome == "connected"
 
     async def _connect(self, address: "Multiaddr", peer: ID) -> None:
         ip = ip_of(str(address))
         if self._denied.has_peer(PeerId(peer.to_base58())) or (ip and self._denied.has_host(str(ip))):
-            raise ConnectionError("`deny` in the settings has it")
+            raise ConnectionError("blocked by the `deny` setting")
         if CIRCUIT not in str(address):
             await self.direct(address, peer)
         elif self.through_relay is not None:
             await self.through_relay(address, peer)
         else:
-            raise ConnectionError("relays are not used here")
+            raise ConnectionError("relaying is not available")
 
     def _tell(self, attempt: Attempt) -> None:
         if attempt.outcome in ("failed", "timeout"):
@@ -151,7 +152,7 @@ class Dialler:
 
 
 def first_cause(error: BaseException) -> str:
-    """The innermost reason of a failure, in plain words: the refusal of the system, say."""
+    """Describe the root cause of `error`, such as "Connection refused"."""
     error = innermost(error)
     if isinstance(error, OSError) and error.errno:
         return os.strerror(error.errno)
@@ -159,9 +160,9 @@ def first_cause(error: BaseException) -> str:
 
 
 def innermost(error: BaseException) -> BaseException:
-    """The error from which all the others were raised."""
-    while (inner := _inner(error)) is not None:
-        error = inner
+    """Return the innermost exception of the chain."""
+    while (cause := _inner(error)) is not None:
+        error = cause
     return error
 
 

@@ -1,4 +1,4 @@
-"""Connections and the peers at their other ends, as the table of connections knows them."""
+"""The connection table's records: individual connections and per-peer sessions."""
 
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -11,7 +11,7 @@ from coterie_protocols.identity import PeerId
 
 
 class Way(IntEnum):
-    """The kinds of ways to a peer, best first; `LIMITED` is a relay that soon ends the connection."""
+    """The kinds of route to a peer, best first. `LIMITED` is a relay with low duration or data limits."""
 
     DIRECT = 0
     RELAYED = 1
@@ -20,7 +20,7 @@ class Way(IntEnum):
 
 @dataclass(slots=True, eq=False)
 class Link:
-    """A live connection. Times are of trio's clock."""
+    """A live connection. Times use trio's clock."""
 
     peer: PeerId
     connection: SwarmConn
@@ -28,28 +28,28 @@ class Link:
     since: float
     way: Way = Way.DIRECT
     leaving: bool = False
-    """True if it will be closed soon, since there is another: nothing new should begin on it."""
+    """Whether the connection has been replaced and will close soon. No new streams should use it."""
     fetching: bool = False
-    """Is an answer to us under way on it?"""
+    """Whether a fetch response is being received on this connection."""
     frames: int = 0
     frame_bytes: int = 0
     faults: int = 0
 
     @property
     def takes_answer(self) -> bool:
-        """May an answer begin on it? Where a relay lets little pass, one does at a time, and the next on a new one."""
+        """Whether a fetch may start. A limited circuit allows one at a time, and none once it needs renewal."""
         circuit = circuit_of(self.connection.muxed_conn) if self.way is Way.LIMITED else None
         return circuit is None or not (self.fetching or circuit.is_worn)
 
     @property
     def host(self) -> str:
-        """The IP address of the peer, or of the gateway that it is behind; empty where a relay is between."""
+        """The IP address of the peer or its NAT gateway. Empty for a relayed connection."""
         return self.carrier.host
 
 
 @dataclass(slots=True, eq=False)
 class Contact:
-    """A peer from its first connection to its last. A peer that returns is a new contact."""
+    """The period during which a peer has at least one connection. Reconnecting starts a new session."""
 
     peer: PeerId
     outbox: trio.MemorySendChannel[bytes]
@@ -58,22 +58,21 @@ class Contact:
     links: list[Link] = field(default_factory=list[Link])
     announced: trio.Event = field(default_factory=trio.Event)
     heard: trio.Event = field(default_factory=trio.Event)
-    """A frame has come: members greet whom they know."""
+    """Set when the first frame arrives. Members send a greeting to peers that they know."""
     gone: trio.Event = field(default_factory=trio.Event)
     told: trio.Event = field(default_factory=trio.Event)
 
     def best_links(self) -> list[Link]:
-        """The best way first, and of equal ones the newest."""
+        """Return the connections, best route first and newest first among equals."""
         return sorted(self.links, key=lambda link: (rank(link), -link.since))
 
 
 def rank(link: Link) -> tuple[bool, Way]:
-    """Lower is better."""
+    """Return a sort key in which lower is better."""
     return link.leaving, link.way
 
 
 def way_of(connection: SwarmConn) -> Way:
-    """The kind of way that a connection takes."""
     circuit = circuit_of(connection.muxed_conn)
     if circuit is None:
         return Way.DIRECT

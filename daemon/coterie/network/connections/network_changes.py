@@ -1,7 +1,7 @@
-"""Notices that the machine moves to another network, or was asleep: by its interfaces, its gateway and its clock.
+"""Detects network changes and resume from sleep by watching the interfaces, the default gateway and the clock.
 
-Either way connections may be dead without a sign, others may look for us in vain, and who could not be reached may be
-there now. So everything is looked at again, at once. Linux tells of changed interfaces by rtnetlink(7).
+After either event, connections may be silently dead, advertised addresses may be stale and unreachable peers may have
+become reachable, so all of them are rechecked immediately. Linux reports interface changes through rtnetlink(7).
 """
 
 import socket
@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 LINK_GROUP, IPV4_ADDRESS_GROUP, IPV6_ADDRESS_GROUP = 0x1, 0x10, 0x100
 MESSAGE_BYTES_MAX: Final = 64 * 1024
 SETTLE_S: Final = 0.25
-"""Interfaces come up in several steps, and one look at the end is enough."""
+"""The debounce delay, because interfaces come up in several steps."""
 
 Interfaces = frozenset[tuple[str, str]]
 
@@ -40,40 +40,42 @@ _DISCARD: Final = 9
 
 TICK_S: Final = 10.0
 ASLEEP_S_MIN: Final = 5.0
-"""The shortest jump that counts as sleep: less is a clock that was set."""
+"""The smallest clock jump treated as sleep. Smaller jumps are clock adjustments."""
 
 
 def wall_ahead_s() -> float:
-    """The lead of the wall clock over the one that stands still during a suspension. It jumps when the machine wakes
-    up, also where the machine is a virtual one that was paused."""
+    """Return the offset of the wall clock from CLOCK_MONOTONIC, which stops during suspend.
+
+    The offset jumps when the machine wakes up or a paused virtual machine resumes.
+    """
     return unix_ms() / 1000 - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 class NetworkChanges:
-    """A part of the adapter: notices such changes, and has everything looked at again."""
+    """The network component that detects these events and triggers a refresh."""
 
     def __init__(
         self,
         addresses: OwnAddresses,
         connections: Connections,
-        keepers: Keepers,
-        neighbours: Neighbours,
-        wall_ahead_s: Callable[[], float] = wall_ahead_s,
+        reconnector: Keepers,
+        neighbors: Neighbours,
+        clock_offset_s: Callable[[], float] = wall_ahead_s,
     ) -> None:
         self._addresses = addresses
         self._connections = connections
-        self._keepers = keepers
-        self._neighbours = neighbours
-        self._wall_ahead_s = wall_ahead_s
+        self._keepers = reconnector
+        self._neighbours = neighbors
+        self._wall_ahead_s = clock_offset_s
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_interfaces)
             nursery.start_soon(self._watch_sleep)
 
     def look_again(self) -> None:
-        """Connections must show that they live, members that are away are dialled, and all learn where we are."""
+        """Re-advertise addresses, probe all connections and redial disconnected members."""
         self._addresses.look_again()
         self._connections.doubt_all()
         self._neighbours.start_afresh()
@@ -92,66 +94,68 @@ class NetworkChanges:
                 self.look_again()
 
     async def _watch_sleep(self) -> None:
-        """Costs a look every `TICK_S`. When the machine wakes up, one is due at once: see `BootClock`."""
-        known_s = self._wall_ahead_s()
+        """Check the clock offset every `TICK_S`. The timer expires immediately on wake-up; see `BootClock`."""
+        offset_s = self._wall_ahead_s()
         while True:
             await trio.sleep(TICK_S)
-            asleep_s = self._wall_ahead_s() - known_s
-            known_s += asleep_s
+            asleep_s = self._wall_ahead_s() - offset_s
+            offset_s += asleep_s
             if asleep_s >= ASLEEP_S_MIN:
                 log.info("resumed from sleep", asleep_s=round(asleep_s))
                 self.look_again()
 
 
 def interfaces_now() -> Interfaces:
-    """The interfaces and their addresses. Without those that are down or lead nowhere, such as what each container
-    adds: their changes make no difference to others."""
+    """Return the (interface, address) pairs that are up.
+
+    Loopback and link-local addresses, such as those added for each container, are ignored because they do not affect
+    other peers.
+    """
     states = psutil.net_if_stats()
     return frozenset(
-        (name, each.address)
+        (name, entry.address)
         for name, addresses in psutil.net_if_addrs().items()
-        for each in addresses
-        if each.family in (socket.AF_INET, socket.AF_INET6)
-        and not each.address.startswith(("127.", "::1", "fe80:"))
+        for entry in addresses
+        if entry.family in (socket.AF_INET, socket.AF_INET6)
+        and not entry.address.startswith(("127.", "::1", "fe80:"))
         and name in states
         and states[name].isup
     )
 
 
 class InterfaceWatch:
-    """Waits for changes; nothing runs in between. Raises OSError where the kernel does not tell."""
+    """Waits for interface changes without polling. Raises OSError if rtnetlink is unavailable."""
 
     def __init__(self) -> None:
-        news = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
-        news.bind((0, LINK_GROUP | IPV4_ADDRESS_GROUP | IPV6_ADDRESS_GROUP))
-        self._news = trio.socket.from_stdlib_socket(news)
+        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
+        netlink.bind((0, LINK_GROUP | IPV4_ADDRESS_GROUP | IPV6_ADDRESS_GROUP))
+        self._news = trio.socket.from_stdlib_socket(netlink)
         self._known = interfaces_now()
 
     async def changed(self) -> None:
-        """Returns once the interfaces are not what they were when this returned last."""
+        """Wait until the interfaces differ from those at the previous return."""
         while True:
-            with suppress(OSError):  # ENOBUFS: so much changed that the kernel could not tell all of it
+            with suppress(OSError):  # ENOBUFS: the kernel dropped notifications.
                 await self._news.recv(MESSAGE_BYTES_MAX)
             await trio.sleep(SETTLE_S)
-            known, self._known = self._known, interfaces_now()
-            if known != self._known:
+            previous, self._known = self._known, interfaces_now()
+            if previous != self._known:
                 return
 
     def close(self) -> None:
-        """Ends the news."""
         self._news.close()
 
 
 @dataclass(frozen=True, slots=True)
 class DefaultGateway:
-    """The gateway to other networks, and our own address on that side."""
+    """The default gateway and the local address used to reach it."""
 
     host: IPv4Address
     own_host: IPv4Address
 
 
 def default_gateway() -> DefaultGateway | None:
-    """The gateway for IPv4; None where there is none, or no telling."""
+    """Return the IPv4 default gateway, or None if there is none or it cannot be determined."""
     try:
         host = gateway_in(_ROUTES.read_text())
         return DefaultGateway(host, _own_host_towards(host)) if host else None
@@ -160,30 +164,33 @@ def default_gateway() -> DefaultGateway | None:
 
 
 async def until_moved(
-    here: DefaultGateway | None, find: Callable[[], DefaultGateway | None], addresses: OwnAddresses, interval_s: float
+    current: DefaultGateway | None,
+    find: Callable[[], DefaultGateway | None],
+    addresses: OwnAddresses,
+    interval_s: float,
 ) -> None:
-    """Returns when this machine has another gateway, or another address towards it, than `here`.
+    """Wait until the gateway, or the local address used to reach it, differs from `current`.
 
-    Looks when `addresses` change, and every `interval_s`, since a route often comes a little later than its address.
+    Check when `addresses` change and every `interval_s`, because a route often appears shortly after its address.
     """
-    while find() == here:
+    while find() == current:
         with trio.move_on_after(interval_s):
             await addresses.changed.wait()
 
 
 def gateway_in(routes: str) -> IPv4Address | None:
-    """The gateway of the default route with the least metric, in the format of /proc/net/route."""
-    found: list[tuple[int, IPv4Address]] = []
+    """Return the gateway of the lowest-metric default route in the contents of /proc/net/route."""
+    candidates: list[tuple[int, IPv4Address]] = []
     for line in routes.splitlines()[1:]:
         _, destination, gateway, flags, _, _, metric, mask, *_ = line.split()
         if not int(destination, 16) and not int(mask, 16) and int(flags, 16) & _UP_AND_GATEWAY == _UP_AND_GATEWAY:
-            # The kernel prints the four bytes as one number of this machine's byte order.
-            found.append((int(metric), IPv4Address(int(gateway, 16).to_bytes(4, sys.byteorder))))
-    return min(found)[1] if found else None
+            # The kernel prints the address as an integer in host byte order.
+            candidates.append((int(metric), IPv4Address(int(gateway, 16).to_bytes(4, sys.byteorder))))
+    return min(candidates)[1] if candidates else None
 
 
 def _own_host_towards(host: IPv4Address) -> IPv4Address:
-    """Connecting a UDP socket sends nothing: it only chooses the address to send from. Raises OSError."""
+    """Return the local address used to reach `host`, or raise OSError. Connecting a UDP socket sends nothing."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect((str(host), _DISCARD))
         return IPv4Address(probe.getsockname()[0])

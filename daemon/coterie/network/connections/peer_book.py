@@ -1,7 +1,7 @@
-"""The peer book: whom we know, where they were reached, and in what order to try.
+"""The address book: known peers, their addresses and the order in which to dial them.
 
-`PeerBook` holds no socket, no file and no clock. It learns from members themselves, from those who find peers, and from
-every dial; `changes` says what is worth writing down, and `BookKeeping` writes it now and then.
+`AddressBook` performs no I/O and reads no clock. It is updated by members, discovery and dial results.
+`AddressBookWriter` periodically persists its changes.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,33 +24,33 @@ log = structlog.get_logger(__name__)
 
 PEERS_MAX: Final[dict[Kind, int]] = {"member": 1024, "neighbour": 64}
 ADDRESSES_MAX: Final = 16
-"""The addresses that are kept of one peer."""
+"""The maximum number of addresses stored per peer."""
 FAILURES_MAX: Final = 1000
 
 OwnNetworks = Sequence[IPv4Network | IPv6Network]
 
 NEWS_S: Final = 2.0
-"""Peers and addresses that are new are written after this time, many at once."""
+"""The delay before new peers and addresses are saved, so that they are batched."""
 COUNTS_S: Final = 3600.0
-"""Times and failures alone can wait: a crash loses an hour of them."""
+"""The save interval for timestamps and failure counts, of which a crash may lose an hour."""
 
 
 @dataclass(frozen=True, slots=True)
 class BookChanges:
-    """The changes to write down: peers that are new or differ, and peers that were forgotten."""
+    """Unsaved changes: added or updated peers, and removed peers."""
 
     kept: tuple[KnownPeer, ...]
     forgotten: tuple[PeerId, ...]
 
 
 class PeerBook:
-    """Knows peers beyond what the clock says. Times are Unix milliseconds; every bound drops the worst first."""
+    """Peer data that is not in the Merkle clock. Times are Unix milliseconds. Limits evict the worst entries first."""
 
-    def __init__(self, known: Iterable[KnownPeer] = ()) -> None:
-        self._peers = {each.peer: each for each in known}
+    def __init__(self, entries: Iterable[KnownPeer] = ()) -> None:
+        self._peers = {entry.peer: entry for entry in entries}
         self._changed: set[PeerId] = set()
         self.has_news = False
-        """Is there more to write down than times and counts?"""
+        """Whether there are unsaved changes other than timestamps and counts."""
 
     def __len__(self) -> int:
         return len(self._peers)
@@ -59,31 +59,38 @@ class PeerBook:
         return peer in self._peers
 
     def find(self, peer: PeerId) -> KnownPeer | None:
-        """The entry of `peer`."""
         return self._peers.get(peer)
 
     def peers(self, kind: Kind | None = None) -> tuple[KnownPeer, ...]:
-        """The peers, or those of one kind: first those that were there last, as they are likely to be there now."""
-        found = [each for each in self._peers.values() if kind in (None, each.kind)]
-        return tuple(sorted(found, key=lambda each: (not any(map(_works, each.addresses)), -each.seen_ms)))
+        """Return all peers or those of one kind, with working and recently seen peers first."""
+        entries = [entry for entry in self._peers.values() if kind in (None, entry.kind)]
+        return tuple(sorted(entries, key=lambda entry: (not any(map(_works, entry.addresses)), -entry.seen_ms)))
 
-    def addresses(self, peer: PeerId, own_networks: OwnNetworks = ()) -> tuple[str, ...]:
-        """Addresses to try, best first: what worked last before what never did, both before what failed since; direct
-        before relayed; in a network of ours before public, and that before private networks elsewhere."""
-        known = self._peers.get(peer)
-        return () if known is None else tuple(each.address for each in _ranked(known.addresses, own_networks))
+    def addresses(self, peer: PeerId, local_networks: OwnNetworks = ()) -> tuple[str, ...]:
+        """Return the addresses of `peer`, best first.
+
+        Working addresses precede untried ones, and both precede failing ones. Direct addresses precede relayed ones.
+        Local networks precede public addresses, which precede other private networks.
+        """
+        stored = self._peers.get(peer)
+        return () if stored is None else tuple(entry.address for entry in _ranked(stored.addresses, local_networks))
 
     def learn(
         self, peer: PeerId, addresses: Iterable[str], source: Source, kind: Kind = "member", record: bytes = b""
     ) -> None:
-        """Takes in where somebody says that `peer` is. What the peer itself tells replaces what it told before, save
-        addresses that once worked: it may come back there. A neighbour that turns out to be a member becomes one."""
+        """Record addresses reported for `peer`.
+
+        Addresses from the peer itself replace those it reported earlier, except any that once worked, since it may
+        return to them. A neighbor that turns out to be a member is promoted.
+        """
         before = self._peers.get(peer) or KnownPeer(peer, kind)
-        known = {each.address: each for each in before.addresses}
+        by_address = {entry.address: entry for entry in before.addresses}
         if source == "told":
-            known = {text: each for text, each in known.items() if each.source != "told" or each.worked_ms}
-        said = {text: replace(known.get(text) or KnownAddress(text), source=source) for text in addresses}
-        merged = (*said.values(), *(each for text, each in known.items() if text not in said))
+            by_address = {
+                text: entry for text, entry in by_address.items() if entry.source != "told" or entry.worked_ms
+            }
+        reported = {text: replace(by_address.get(text) or KnownAddress(text), source=source) for text in addresses}
+        merged = (*reported.values(), *(entry for text, entry in by_address.items() if text not in reported))
         kind = "member" if "member" in (kind, before.kind) else "neighbour"
         after = replace(before, kind=kind, addresses=_bounded(merged), record=record or before.record)
         if after != before or peer not in self._peers:
@@ -92,16 +99,16 @@ class PeerBook:
             self._make_room(after)
 
     def connected(self, peer: PeerId, now_ms: int) -> None:
-        """`peer` is connected, or was until now."""
-        if (known := self._peers.get(peer)) and now_ms > known.seen_ms:
-            self._put(replace(known, seen_ms=now_ms))
+        """Record that `peer` was connected at `now_ms`."""
+        if (stored := self._peers.get(peer)) and now_ms > stored.seen_ms:
+            self._put(replace(stored, seen_ms=now_ms))
 
     def dialled(self, peer: PeerId, address: str, now_ms: int, connect_ms: int | None) -> None:
-        """A dial ended; `connect_ms` is None if it failed. Of peers that are not in the book nothing is kept."""
-        known = self._peers.get(peer)
-        if known is None:
+        """Record a dial result; `connect_ms` is None for a failure. Unknown peers are ignored."""
+        stored = self._peers.get(peer)
+        if stored is None:
             return
-        addresses = {each.address: each for each in known.addresses}
+        addresses = {entry.address: entry for entry in stored.addresses}
         before = addresses.get(address)
         if connect_ms is not None:
             before = before or KnownAddress(address, "found")
@@ -109,90 +116,87 @@ class PeerBook:
             self.has_news |= not before.worked_ms
         elif before is not None:
             addresses[address] = replace(before, failures=min(before.failures + 1, FAILURES_MAX))
-        self._put(replace(known, addresses=_bounded(addresses.values())))
+        self._put(replace(stored, addresses=_bounded(addresses.values())))
 
     def forget(self, peer: PeerId) -> None:
-        """`peer` is of no use any more."""
         if self._peers.pop(peer, None):
             self._changed.add(peer)
             self.has_news = True
 
     def changes(self) -> BookChanges:
-        """The changes since the last `written`."""
+        """Return the changes since the last `mark_saved`."""
         changed = sorted(self._changed)
-        kept = tuple(self._peers[peer] for peer in changed if peer in self._peers)
-        return BookChanges(kept, tuple(peer for peer in changed if peer not in self._peers))
+        updated = tuple(self._peers[peer] for peer in changed if peer in self._peers)
+        return BookChanges(updated, tuple(peer for peer in changed if peer not in self._peers))
 
     def written(self) -> None:
-        """Notes that all changes are on disk."""
         self._changed.clear()
         self.has_news = False
 
-    def _put(self, known: KnownPeer) -> None:
-        self._peers[known.peer] = known
-        self._changed.add(known.peer)
+    def _put(self, entry: KnownPeer) -> None:
+        self._peers[entry.peer] = entry
+        self._changed.add(entry.peer)
 
     def _make_room(self, newest: KnownPeer) -> None:
-        alike = [each for each in self._peers.values() if each.kind == newest.kind and each is not newest]
-        if len(alike) >= PEERS_MAX[newest.kind]:
-            self.forget(min(alike, key=lambda each: each.seen_ms).peer)
+        same_kind = [entry for entry in self._peers.values() if entry.kind == newest.kind and entry is not newest]
+        if len(same_kind) >= PEERS_MAX[newest.kind]:
+            self.forget(min(same_kind, key=lambda entry: entry.seen_ms).peer)
 
 
 def _works(address: KnownAddress) -> bool:
     return bool(address.worked_ms) and not address.failures
 
 
-def _ranked(addresses: Iterable[KnownAddress], own_networks: OwnNetworks) -> list[KnownAddress]:
-    def rank(each: KnownAddress) -> tuple[bool, bool, bool, int, int, int]:
+def _ranked(addresses: Iterable[KnownAddress], local_networks: OwnNetworks) -> list[KnownAddress]:
+    def rank(entry: KnownAddress) -> tuple[bool, bool, bool, int, int, int]:
         return (
-            each.failures > 0,
-            CIRCUIT in each.address,
-            not each.worked_ms,
-            each.failures,
-            _distance(each.address, own_networks),
-            -each.worked_ms,
+            entry.failures > 0,
+            CIRCUIT in entry.address,
+            not entry.worked_ms,
+            entry.failures,
+            _distance(entry.address, local_networks),
+            -entry.worked_ms,
         )
 
-    return sorted(addresses, key=rank)  # stable: else in the order in which the peer told them
+    return sorted(addresses, key=rank)  # The sort is stable, so ties keep the peer's own order.
 
 
 def _bounded(addresses: Iterable[KnownAddress]) -> tuple[KnownAddress, ...]:
-    """The best; what others say, and what never worked, goes first, so that nobody can crowd out the true ones."""
+    """Keep the best addresses. Unverified third-party addresses go first, so they cannot displace real ones."""
     ranked = _ranked(addresses, ())
-    hearsay = [each for each in ranked if each.source == "found" and not each.worked_ms]
-    return tuple([*(each for each in ranked if each not in hearsay), *hearsay][:ADDRESSES_MAX])
+    unverified = [entry for entry in ranked if entry.source == "found" and not entry.worked_ms]
+    return tuple([*(entry for entry in ranked if entry not in unverified), *unverified][:ADDRESSES_MAX])
 
 
-def _distance(address: str, own_networks: OwnNetworks) -> int:
+def _distance(address: str, local_networks: OwnNetworks) -> int:
     ip = ip_of(address)
-    if ip and any(ip in network for network in own_networks):
+    if ip and any(ip in network for network in local_networks):
         return 0
     return 1 if ip is None or ip.is_global else 2
 
 
 class BookKeeping:
-    """Writes `book` to `peer_store`: one transaction for a burst of news, one an hour for the rest."""
+    """Persists the address book: one transaction per burst of new entries, and one per hour for statistics."""
 
-    def __init__(self, book: PeerBook, peer_store: PeerStore, connections: Connections) -> None:
-        self._book = book
+    def __init__(self, address_book: PeerBook, peer_store: PeerStore, connections: Connections) -> None:
+        self._book = address_book
         self._peer_store = peer_store
         self._connections = connections
         self._news = trio.Event()
 
     def note(self, attempt: Attempt) -> None:
-        """A dial has ended."""
         if attempt.outcome != "outrun":
             connect_ms = round(1000 * attempt.duration_s) if attempt.outcome == "connected" else None
             self._book.dialled(attempt.peer, attempt.address, unix_ms(), connect_ms)
             self.stir()
 
     def stir(self) -> None:
-        """The book was changed: what is new in it will be written soon."""
+        """Schedule a save if the address book has new entries."""
         if self._book.has_news:
             self._news.set()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         while True:
             with trio.move_on_after(COUNTS_S):
                 await self._news.wait()
@@ -201,7 +205,7 @@ class BookKeeping:
             self.write()
 
     def write(self) -> None:
-        """Writes down what changed, and who is connected now."""
+        """Mark the connected peers as seen and save all changes."""
         now_ms = unix_ms()
         for peer in self._connections.peers():
             self._book.connected(peer, now_ms)
@@ -210,18 +214,17 @@ class BookKeeping:
             return
         try:
             self._peer_store.keep_peers(changes.kept, changes.forgotten)
-        except UserError as error:  # tried again with the next news; what cannot do without the disk says so louder
+        except UserError as error:  # Retried at the next save. Components that need the disk report the error.
             log.warning("cannot save the address book", reason=error.message)
         else:
             self._book.written()
 
 
 class NoPeerStore:
-    """Keeps nothing over restarts."""
+    """A `PeerStore` that persists nothing."""
 
     def keep_peers(self, kept: object, forgotten: object = ()) -> None:
-        """Forgets them."""
+        """Discard the peers."""
 
     def known_peers(self) -> tuple[()]:
-        """No peers."""
         return ()

@@ -1,4 +1,4 @@
-"""The table of connections: it tells the peer of the first and the last one with each other peer."""
+"""The connection table, which reports when a peer's first connection opens and its last one closes."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -30,34 +30,34 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 UNTOLD_MAX: Final = 4
-"""Comings and goings of one peer that may wait to be told; one that is faster is refused meanwhile."""
+"""The maximum number of sessions per peer with undelivered events. A peer that reconnects faster is rejected."""
 
 
 class Connections(INotifee):
-    """The table of live connections. Each is watched by a task of its own until its end."""
+    """The live connections, each monitored by its own task."""
 
     def __init__(
         self,
         settings: NetworkSettings,
         nursery: trio.Nursery,
         deliver: Deliver,
-        trust_of: TrustOf,
+        get_trust: TrustOf,
         admission: HostAdmission,
-        tally: Tally,
+        counters: Tally,
     ) -> None:
         self._settings = settings
         self._nursery = nursery
         self._deliver = deliver
-        self._trust_of = trust_of
+        self._trust_of = get_trust
         self._admission = admission
         self._denied = Denied(settings.deny)
-        self._tally = tally
+        self._tally = counters
         self._contacts: dict[PeerId, Contact] = {}
         self._last: dict[PeerId, Contact] = {}
         self._untold = Counter[PeerId]()
         self._links: dict[SwarmConn, Link] = {}
         self._over = WeakSet[SwarmConn]()
-        """Cut by us. The library may still hand over a stream of theirs, which must not bring them back."""
+        """Connections aborted locally. py-libp2p may still deliver their streams, which must not re-register them."""
         self._refused_until = BoundedCache[PeerId, float](settings.penalties_max, lru=False)
         self.on_contact: Callable[[Contact], None] = lambda _: None
         self.link_watchers: list[Callable[[Link], None]] = []
@@ -69,25 +69,25 @@ class Connections(INotifee):
         return iter(list(self._contacts.values()))
 
     def peers(self) -> frozenset[PeerId]:
-        """The peers with a live connection."""
+        """Return the peers that have a live connection."""
         return frozenset(self._contacts)
 
     def contact(self, peer: PeerId) -> Contact | None:
-        """The peer, if it is connected."""
+        """Return the session of `peer` if it is connected."""
         return self._contacts.get(peer)
 
     def admit(self, connection: SwarmConn) -> Link | None:
-        """The link of this connection, made at its first sight; None if it is over or not wanted."""
+        """Return the link for `connection`, creating it if needed. Return None if it is closed or rejected."""
         if link := self._links.get(connection):
             return link
-        peer, carrier = PeerId(connection.muxed_conn.peer_id.to_base58()), carrier_of(connection.muxed_conn)
+        peer, transport = PeerId(connection.muxed_conn.peer_id.to_base58()), carrier_of(connection.muxed_conn)
         if connection.is_closed or connection in self._over or self._nursery.cancel_scope.cancel_called:
             return None
-        link = Link(peer, connection, carrier, trio.current_time(), way_of(connection))
+        link = Link(peer, connection, transport, trio.current_time(), way_of(connection))
         if reason := self._objection(link):
             self._tally.dropped[reason] += 1
             self._over.add(connection)
-            carrier.cut()
+            transport.cut()
             return None
         self._links[connection] = link
         self._join_contact(link)
@@ -97,29 +97,29 @@ class Connections(INotifee):
         return link
 
     def link_of(self, stream: "INetStream") -> Link | None:
-        """The link on which a stream came; None if that is over, or not wanted."""
+        """Return the link that carries `stream`, or None if it is closed or rejected."""
         connection = cast(NetStream, stream).swarm_conn
         return self.admit(connection) if connection else None
 
     def cut(self, link: Link) -> None:
-        """Ends the connection at once."""
+        """Close the connection immediately."""
         self._over.add(link.connection)
         self._detach(link)
         link.carrier.cut()
 
     def cut_all(self) -> None:
-        """Ends every connection at once."""
+        """Close all connections immediately."""
         for link in list(self._links.values()):
             self.cut(link)
 
     def leave(self, peer: PeerId) -> None:
-        """Ends all connections to `peer`; it may come back."""
-        if contact := self._contacts.get(peer):
-            for link in list(contact.links):
+        """Close all connections to `peer` without banning it."""
+        if session := self._contacts.get(peer):
+            for link in list(session.links):
                 self.cut(link)
 
     def doubt_all(self) -> None:
-        """Every connection may be dead by now: who gives no sign of life within `doubt_s` is cut."""
+        """Ping every connection and abort those that receive nothing within `probe_timeout_s`."""
         for link in list(self._links.values()):
             self._nursery.start_soon(self._doubt, link)
 
@@ -129,32 +129,32 @@ class Connections(INotifee):
             self.cut(link)
 
     def drop(self, peer: PeerId) -> None:
-        """Ends all connections to `peer` and refuses new ones for `penalty_s`."""
+        """Close all connections to `peer` and reject new ones for `penalty_s`."""
         self._refused_until.put(peer, trio.current_time() + self._settings.penalty_s)
-        if contact := self._contacts.get(peer):
-            for link in list(contact.links):
-                self.throw_out(link, "it was dropped")
+        if session := self._contacts.get(peer):
+            for link in list(session.links):
+                self.throw_out(link, "the peer was dropped")
 
     def refused_for_s(self, peer: PeerId) -> float:
-        """The time for which `peer` is still refused; 0 if it is not."""
-        left = self._refused_until.get(peer, 0.0) - trio.current_time()
-        if left <= 0:
+        """Return the remaining duration of the ban on `peer`, or 0 if there is none."""
+        remaining_s = self._refused_until.get(peer, 0.0) - trio.current_time()
+        if remaining_s <= 0:
             self._refused_until.discard(peer)
-        return max(0.0, left)
+        return max(0.0, remaining_s)
 
     def fault(self, link: Link, reason: str) -> None:
-        """Counts something that no sound peer does; a connection with too much of it is closed."""
+        """Count a protocol violation, and close the connection after more than `faults_max`."""
         self._tally.dropped[reason] += 1
         link.faults += 1
         if link.faults > self._settings.faults_max:
             self.throw_out(link, reason)
 
     def throw_out(self, link: Link, reason: str) -> None:
-        """Ends a connection for what the peer did. A stranger's host pays for it; nobody has to read of strangers."""
-        stranger = self._is_stranger(link)
-        emit = log.debug if stranger else log.info
+        """Close a misbehaving peer's connection. For an untrusted peer, penalize its host and log at debug level."""
+        is_untrusted = self._is_stranger(link)
+        emit = log.debug if is_untrusted else log.info
         emit("closing connection", peer=link.peer, reason=reason)
-        if link.host and stranger:
+        if link.host and is_untrusted:
             self._admission.fine(link.host, trio.current_time())
         self.cut(link)
 
@@ -169,62 +169,62 @@ class Connections(INotifee):
             return "refused peer"
         if self._untold[peer] >= UNTOLD_MAX and peer not in self._contacts:
             return "restless peer"
-        contact = self._contacts.get(peer)
-        if contact and len(contact.links) >= self._settings.connections_per_peer_max:
+        session = self._contacts.get(peer)
+        if session and len(session.links) >= self._settings.connections_per_peer_max:
             return "too many connections"
         if self._is_stranger(link):
             self._make_room_for(link)
         return ""
 
-    def _make_room_for(self, newcomer: Link) -> None:
-        """Closes the oldest connection of the host that has most of them, if there are too many strangers."""
-        strangers = [link for link in self._links.values() if self._is_stranger(link)]
-        if len(strangers) >= self._settings.strangers_max:
-            hosts = Counter(link.host for link in (*strangers, newcomer))
+    def _make_room_for(self, new_link: Link) -> None:
+        """If there are too many untrusted connections, close the oldest one of the host that has the most."""
+        untrusted = [link for link in self._links.values() if self._is_stranger(link)]
+        if len(untrusted) >= self._settings.strangers_max:
+            hosts = Counter(link.host for link in (*untrusted, new_link))
             self._tally.dropped["too many strangers"] += 1
-            self.cut(max(strangers, key=lambda link: (hosts[link.host], -link.since)))
+            self.cut(max(untrusted, key=lambda link: (hosts[link.host], -link.since)))
 
     def _join_contact(self, link: Link) -> None:
-        contact = self._contacts.get(link.peer)
-        if contact is None:
+        session = self._contacts.get(link.peer)
+        if session is None:
             outbox, queued = trio.open_memory_channel[bytes](self._settings.frames_queued_max)
-            contact = Contact(link.peer, outbox, queued, self._last.get(link.peer))
-            self._contacts[link.peer] = self._last[link.peer] = contact
+            session = Contact(link.peer, outbox, queued, self._last.get(link.peer))
+            self._contacts[link.peer] = self._last[link.peer] = session
             self._untold[link.peer] += 1
-            self._nursery.start_soon(self._tell, contact)
-            self.on_contact(contact)
-        contact.links.append(link)
+            self._nursery.start_soon(self._tell, session)
+            self.on_contact(session)
+        session.links.append(link)
 
     def _detach(self, link: Link) -> None:
         if self._links.pop(link.connection, None) is None:
             return
         if link.host and self._trust_of(link.peer) is Trust.MEMBER:
             self._admission.welcome(link.host)
-        contact = self._contacts[link.peer]
-        contact.links.remove(link)
-        if not contact.links:
+        session = self._contacts[link.peer]
+        session.links.remove(link)
+        if not session.links:
             del self._contacts[link.peer]
-            contact.outbox.close()
-            contact.gone.set()
+            session.outbox.close()
+            session.gone.set()
 
-    async def _tell(self, contact: Contact) -> None:
-        """Tells of the coming and the going, after what there was to tell of the peer before."""
-        if contact.before:
-            await contact.before.told.wait()
-            contact.before = None
-        if not contact.gone.is_set():
-            await self._deliver(PeerConnected(contact.peer))
-            contact.announced.set()
-            await contact.gone.wait()
-            await self._deliver(PeerDisconnected(contact.peer))
-        contact.announced.set()  # who left before is waited for in vain
-        contact.told.set()
-        self._untold -= Counter([contact.peer])
-        if self._last[contact.peer] is contact:
-            del self._last[contact.peer]
+    async def _tell(self, session: Contact) -> None:
+        """Deliver the connect and disconnect events, after those of the peer's previous session."""
+        if session.before:
+            await session.before.told.wait()
+            session.before = None
+        if not session.gone.is_set():
+            await self._deliver(PeerConnected(session.peer))
+            session.announced.set()
+            await session.gone.wait()
+            await self._deliver(PeerDisconnected(session.peer))
+        session.announced.set()  # Release waiters if the session closed before it was reported.
+        session.told.set()
+        self._untold -= Counter([session.peer])
+        if self._last[session.peer] is session:
+            del self._last[session.peer]
 
     async def _watch(self, link: Link) -> None:
-        """Watches a connection until it ends: strangers must not stay, and a silent peer must answer a ping."""
+        """Monitor a connection until it ends: expire untrusted peers and ping idle ones."""
         try:
             while not link.connection.is_closed:
                 with trio.move_on_after(self._next_check_s(link)):
@@ -253,26 +253,26 @@ class Connections(INotifee):
         return age_s >= self._settings.stranger_s_max and self._is_stranger(link)
 
     async def _lives(self, link: Link) -> bool:
-        """Pings, twice, since a machine that is merely busy may be late; any byte meanwhile is life enough."""
-        patience_s = self._settings.patience_s
-        return await link.carrier.ping(patience_s) or await link.carrier.ping(patience_s)
+        """Ping up to twice, because a busy machine may respond late. Any received byte counts as a response."""
+        timeout_s = self._settings.patience_s
+        return await link.carrier.ping(timeout_s) or await link.carrier.ping(timeout_s)
 
     async def connected(self, network: "INetwork", conn: "INetConn") -> None:
-        """The library tells of a new connection."""
+        """Handle py-libp2p's notification of a new connection."""
         if isinstance(conn, SwarmConn):
             self.admit(conn)
 
     async def disconnected(self, network: "INetwork", conn: "INetConn") -> None:
-        """Not needed: `_watch` sees the end earlier."""
+        """Do nothing: `_watch` detects the disconnect earlier."""
 
     async def opened_stream(self, network: "INetwork", stream: "INetStream") -> None:
-        """Not needed."""
+        """Do nothing."""
 
     async def closed_stream(self, network: "INetwork", stream: "INetStream") -> None:
-        """Not needed."""
+        """Do nothing."""
 
     async def listen(self, network: "INetwork", multiaddr: "Multiaddr") -> None:
-        """Not needed."""
+        """Do nothing."""
 
     async def listen_close(self, network: "INetwork", multiaddr: "Multiaddr") -> None:
-        """Not needed."""
+        """Do nothing."""

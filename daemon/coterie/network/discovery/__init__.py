@@ -1,1 +1,1 @@
-"""Finds members with nothing configured: on the local network, and through the DHT of IPFS."""
+"""Zero-configuration discovery of members, on the local network and through the IPFS DHT."""

@@ -1,7 +1,7 @@
-"""Getting to know a peer that was found: `/coterie/acquaintance/1`.
+"""The membership handshake with a discovered peer: `/coterie/acquaintance/1`.
 
-Members know each other by their entries in the clock. Where two find each other that never heard of one another, each
-must see that the other knows the coterie before it says anything that would give the coterie away.
+Members recognize each other by their entries in the Merkle clock. Two peers that have no record of each other must each
+verify that the other knows the coterie before revealing anything about it.
 """
 
 import hmac
@@ -40,43 +40,43 @@ GREETING_S_MAX: Final = 1.0
 
 
 class Acquaintances:
-    """Dials who was found, and tells the core of those that know the coterie."""
+    """Dials discovered peers and notifies the core of those that prove knowledge of the coterie."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         node.answer(ACQUAINTANCE_PROTOCOL, self._answer, "wrong proof")
 
-    async def meet(self, found: FoundPeer, method: str) -> bool:
-        """Is `found` connected, and one of us? Returns within the timeouts of dialling and answering."""
+    async def meet(self, info: FoundPeer, method: str) -> bool:
+        """Return whether the peer is connected and knows the coterie, within the dial and response timeouts."""
         node = self._node
-        if found.peer == node.own:
+        if info.peer == node.own:
             return False
-        told = node.targets.among(found.peer, found.addresses)
-        if node.connections.contact(found.peer) is None and not await node.dialler.dial(found.peer, told, method):
+        addresses = node.targets.among(info.peer, info.addresses)
+        if node.connections.contact(info.peer) is None and not await node.dialler.dial(info.peer, addresses, method):
             return False
-        if await self._knows_us(found.peer):
+        if await self._knows_us(info.peer):
             return True
         for alias in node.aliases.now.spoken:
-            if await self._introduce(found.peer, alias):
+            if await self._introduce(info.peer, alias):
                 return True
-        return node.is_member(found.peer)
+        return node.is_member(info.peer)
 
     async def _knows_us(self, peer: PeerId) -> bool:
-        """Members that know each other need no introduction: the other has greeted us, or is about to."""
-        contact = self._node.connections.contact(peer)
-        if contact is None or not self._node.is_member(peer):
+        """Wait briefly for a known member's greeting, which makes the handshake unnecessary."""
+        session = self._node.connections.contact(peer)
+        if session is None or not self._node.is_member(peer):
             return False
         with trio.move_on_after(GREETING_S_MAX):
-            await contact.heard.wait()
-        return contact.heard.is_set()
+            await session.heard.wait()
+        return session.heard.is_set()
 
     async def _introduce(self, peer: PeerId, alias: str) -> bool:
-        """Shows what we know, and looks at what the other knows."""
+        """Send our proof of knowledge and verify the peer's."""
         stream: INetStream | None = None
         try:
-            if (contact := self._node.connections.contact(peer)) is None:
-                raise StreamBroken("the connection is gone")
-            stream = await open_stream(contact.best_links()[0].connection, ACQUAINTANCE_PROTOCOL, ANSWER_TIMEOUT_S)
+            if (session := self._node.connections.contact(peer)) is None:
+                raise StreamBroken("the connection is closed")
+            stream = await open_stream(session.best_links()[0].connection, ACQUAINTANCE_PROTOCOL, ANSWER_TIMEOUT_S)
             await write(stream, encode_frame(proof_of_knowledge(alias, self._node.own, peer)), ANSWER_TIMEOUT_S)
             await self._check(stream, peer, (alias,))
             await finish(stream)
@@ -88,28 +88,28 @@ class Acquaintances:
         return True
 
     async def _answer(self, link: Link, stream: "INetStream") -> None:
-        """Says nothing to a peer that has not shown first what it knows."""
+        """Verify the peer's proof before sending ours."""
         alias = await self._check(stream, link.peer, self._node.aliases.now.spoken)
         await write(stream, encode_frame(proof_of_knowledge(alias, self._node.own, link.peer)), ANSWER_TIMEOUT_S)
         await finish(stream)
         await self._tell(link.peer)
 
     async def _tell(self, peer: PeerId) -> None:
-        """After the core was told that the peer is connected; a connection that ends before that is not worth it."""
-        if contact := self._node.connections.contact(peer):
+        """Report the handshake after `PeerConnected` has been delivered, unless the peer disconnects first."""
+        if session := self._node.connections.contact(peer):
             with trio.move_on_after(ANSWER_TIMEOUT_S):
-                await contact.announced.wait()
-            if contact.announced.is_set() and not contact.gone.is_set():
+                await session.announced.wait()
+            if session.announced.is_set() and not session.gone.is_set():
                 await self._node.deliver(AcquaintanceMade(peer))
 
     async def _check(self, stream: "INetStream", peer: PeerId, aliases: Iterable[str]) -> str:
-        """The alias that the peer proves to know. Raises BadMessage and StreamBroken."""
+        """Return the alias that the peer proves it knows. Raise BadMessage or StreamBroken on failure."""
         with trio.move_on_after(ANSWER_TIMEOUT_S):
-            told = await FrameReader(stream, PROOF_BYTES, ANSWER_TIMEOUT_S).frame()
-            if told is None:
-                raise StreamBroken("nothing was said")
+            proof = await FrameReader(stream, PROOF_BYTES, ANSWER_TIMEOUT_S).frame()
+            if proof is None:
+                raise StreamBroken("no proof received")
             for alias in aliases:
-                if hmac.compare_digest(told, proof_of_knowledge(alias, peer, self._node.own)):
+                if hmac.compare_digest(proof, proof_of_knowledge(alias, peer, self._node.own)):
                     return alias
-            raise BadMessage("wrong proof")
-        raise StreamBroken("no answer")
+            raise BadMessage("invalid proof")
+        raise StreamBroken("no response")

@@ -1,9 +1,9 @@
-"""Members find each other through the Kademlia DHT of IPFS: each leaves word of itself there, and looks for the others.
+"""Member discovery through the IPFS Kademlia DHT: each member publishes provider records and looks up the others'.
 
-py-libp2p has a DHT of its own. Searching for few providers it asks every node it hears of, without end; it dials
-whatever strangers tell it, keeps all that it is sent, and answers from its own memory first. So the messages are the
-library's, and the rest is in `kademlia` and the files called `kad_…`. We ask and serve nobody: a node that is up for
-hours, and busy with other things, would lose what others entrust to it.
+py-libp2p's DHT is not used because it queries nodes indefinitely when a key has few providers, dials any address it is
+given, stores everything it receives and prefers its local cache. Only its message types are used; the rest is in
+`kademlia` and `kad_lookups`. This peer runs in client mode, because a short-lived, busy node would lose the records
+stored on it.
 """
 
 from collections.abc import Iterable
@@ -28,27 +28,28 @@ log = structlog.get_logger(__name__)
 
 PROTOCOL: Final = "/ipfs/kad/1.0.0"
 LOCAL_PROTOCOL: Final = "/ipfs/lan/kad/1.0.0"
-"""The protocol of nodes that have no global addresses."""
+"""The DHT protocol of nodes without global addresses."""
 CID_HEAD_BYTES: Final = 2
-"""Version and codec; the DHT knows what stands behind them, the multihash."""
+"""The CID's version and codec bytes. DHT keys consist of the multihash that follows them."""
 ROUND_TIMEOUT_S: Final = 90.0
 ROUND_INTERVAL_S: Final = 3600.0
-"""Nodes keep our word for a day or two, but some of them leave."""
+"""The republish interval. Nodes store provider records for a day or two, but some nodes leave."""
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 10.0, 600.0
-"""After a round in which no node answered; doubled each time."""
+"""The backoff bounds after a round in which no node responded."""
 CHECK_INTERVAL_S: Final = 15.0
 MEETINGS_MAX: Final = 8
 WAITING_TRIED: Final = 8
-"""The number of members that a lonely one looks for, each at the place that the two share. Three of those that are up
-wait there (`WAITING` in the core)."""
+"""How many members an isolated peer looks up under their pairwise rendezvous keys. Three of the online members publish
+under those keys (`WAITING` in the core).
+"""
 
 
 class Dht:
-    """Looks for members and leaves word of us: every hour, when we have moved, and whenever somebody asks."""
+    """Looks up members and publishes provider records hourly, after address changes and on request."""
 
-    def __init__(self, node: Node, acquaintances: Acquaintances) -> None:
+    def __init__(self, node: Node, handshake: Acquaintances) -> None:
         self._node = node
-        self._acquaintances = acquaintances
+        self._acquaintances = handshake
         self._local = is_local(node.settings)
         self._protocol = LOCAL_PROTOCOL if self._local else PROTOCOL
         self._table = Table(node.own)
@@ -66,10 +67,10 @@ class Dht:
         return DhtReport("client", len(self._table), age_s, len(self._found))
 
     async def look(self) -> list[FoundPeer]:
-        """Finds others in the DHT; returns as soon as one of them has turned out to be a member, or the round is over.
+        """Look up providers, returning as soon as one is verified as a member or the round ends.
 
-        They are dialled already. The round goes on when this is cancelled. While a member stays away, new rounds become
-        rare and the answer is nobody: whoever comes back looks for us.
+        The returned peers are already being dialed. Cancelling this call does not stop the round. While a member stays
+        offline, rounds back off and the result is empty, because a returning member does its own lookup.
         """
         if not self._looking and not self._afresh.is_set() and trio.current_time() < self._rests_until:
             return []
@@ -79,22 +80,22 @@ class Dht:
         return list(self._found.values())
 
     def _rest(self) -> None:
-        """After a round that somebody asked for; twice as long as last time, if that was not long ago."""
+        """Start the cooldown after a requested round, doubling it if the previous cooldown was recent."""
         now = trio.current_time()
         is_long_ago = self._afresh.is_set() or now > self._rests_until + ROUND_INTERVAL_S
         self._rest_s = increase_backoff(0.0 if is_long_ago else self._rest_s, FIRST_PAUSE_S, ROUND_INTERVAL_S)
         self._rests_until, self._afresh = now + self._rest_s, self._node.neighbours.afresh
 
     async def run(self) -> None:
-        """Runs until cancelled."""
-        pause_s, due, word = FIRST_PAUSE_S, trio.current_time(), self._shown()
+        """Run until cancelled."""
+        pause_s, due, advertised = FIRST_PAUSE_S, trio.current_time(), self._shown()
         while True:
-            if self._wish.is_set() or trio.current_time() >= due or word != self._shown():
-                wished = self._wish.is_set()
-                self._wish, self._looking, word = trio.Event(), True, self._shown()
+            if self._wish.is_set() or trio.current_time() >= due or advertised != self._shown():
+                requested = self._wish.is_set()
+                self._wish, self._looking, advertised = trio.Event(), True, self._shown()
                 reached = await self._look_round()
                 self._looking = False
-                if wished and reached:
+                if requested and reached:
                     self._rest()
                 self._tell_news()
                 pause_s = ROUND_INTERVAL_S if reached else increase_backoff(pause_s, FIRST_PAUSE_S, LONGEST_PAUSE_S)
@@ -107,85 +108,87 @@ class Dht:
         self._news = trio.Event()
 
     async def _look_round(self) -> bool:
-        """Dials at once who else left word of itself, and leaves word of us where the others will look.
+        """Look up and dial the providers of the rendezvous keys, and publish our own provider records.
 
-        False if there were no nodes to do it with.
+        Return False if no DHT node responded.
         """
         self._found.clear()
         reached = False
         with trio.move_on_after(ROUND_TIMEOUT_S), visits(self._node, self._protocol) as nodes:
             async with trio.open_nursery() as nursery:
-                meetings = trio.CapacityLimiter(MEETINGS_MAX)
+                handshakes = trio.CapacityLimiter(MEETINGS_MAX)
 
-                def hear(answer: KadMessage) -> None:
-                    self._meet(answer.providers, nodes, nursery, meetings)
+                def on_response(response: KadMessage) -> None:
+                    self._meet(response.providers, nodes, nursery, handshakes)
 
-                def hear_of_members(answer: KadMessage) -> None:
-                    known = [each for each in answer.providers if self._node.is_member(each.peer)]
-                    self._meet(known, nodes, nursery, meetings)
+                def on_member_response(response: KadMessage) -> None:
+                    members = [provider for provider in response.providers if self._node.is_member(provider.peer)]
+                    self._meet(members, nodes, nursery, handshakes)
 
                 for key in self._places(self._node.aliases.now.spoken):
-                    nearest = await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, hear)
+                    nearest = await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
                     await self._provide(key, nearest, nodes)
                     reached = reached or bool(nearest)
-                await self._wait_for_absent(nodes, hear_of_members)
-                await self._look_where_others_wait(nodes, hear)
+                await self._wait_for_absent(nodes, on_member_response)
+                await self._look_where_others_wait(nodes, on_response)
         return reached
 
     def _places(self, aliases: Iterable[str]) -> list[bytes]:
-        """The keys in the DHT at which those meet today who know these names."""
+        """Return the DHT keys for `aliases` in the current epochs."""
         epochs = epochs_at(self._node.wall_ms())
         return [link(rendezvous_key(alias, epoch))[CID_HEAD_BYTES:] for alias in aliases for epoch in epochs]
 
-    async def _wait_for_absent(self, nodes: Visits, hear: Hear) -> None:
-        """Leaves word of us where an absent member looks that knows neither our aliases nor our addresses.
+    async def _wait_for_absent(self, nodes: Visits, on_response: Hear) -> None:
+        """Publish under pairwise keys for absent members that know neither our aliases nor our addresses.
 
-        One of an older release looks for us under the coterie's id alone. There we only look for it: former members
-        know that place, too.
+        Members on an older release use only the coterie ID. That key is looked up but not published under, because
+        former members know it too.
         """
-        awaited, by_id = self._node.awaited(), self._node.settings.coterie
+        awaited, coterie_id = self._node.awaited(), self._node.settings.coterie
         for key in self._places(map(self._node.pair_alias, awaited)):
             await self._provide(key, await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes), nodes)
-        if awaited and by_id not in self._node.aliases.now.spoken:
-            for key in self._places((by_id,)):
-                await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, hear)
+        if awaited and coterie_id not in self._node.aliases.now.spoken:
+            for key in self._places((coterie_id,)):
+                await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
 
-    async def _look_where_others_wait(self, nodes: Visits, hear: Hear) -> None:
-        """Looks there while no member is connected: this peer may have slept while the aliases changed."""
+    async def _look_where_others_wait(self, nodes: Visits, on_response: Hear) -> None:
+        """Look up the pairwise keys until a member connects. The aliases may have rotated while this peer was
+        offline.
+        """
         node = self._node
         for key in self._places(map(node.pair_alias, nearest_to(node.own, node.members(), WAITING_TRIED))):
             if any(node.is_member(peer) for peer in node.connections.peers()):
                 return
-            await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, hear)
+            await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
 
     def _meet(
-        self, found: Iterable[FoundPeer], nodes: Visits, nursery: trio.Nursery, meetings: trio.CapacityLimiter
+        self, providers: Iterable[FoundPeer], nodes: Visits, nursery: trio.Nursery, handshakes: trio.CapacityLimiter
     ) -> None:
-        """Records outlive their makers: whoever does not answer is forgotten again."""
+        """Dial new providers. Records outlive their publishers, so some will not respond."""
 
-        async def meet(one: FoundPeer) -> None:
-            async with meetings:
-                if not one.addresses:  # old, or led through relays, which public nodes do not pass on
-                    one = self._found[one.peer] = await self._walks.where_is(one.peer, nodes)
-                if await self._acquaintances.meet(one, METHOD):
+        async def connect(info: FoundPeer) -> None:
+            async with handshakes:
+                if not info.addresses:  # Expired, or relay addresses, which public nodes do not forward.
+                    info = self._found[info.peer] = await self._walks.where_is(info.peer, nodes)
+                if await self._acquaintances.meet(info, METHOD):
                     self._tell_news()
 
-        for each in self._walks.sifted(found):
-            known = self._found.get(each.peer)
-            if known is None or (each.addresses and not known.addresses):
-                self._found[each.peer] = each
-                if self._node.connections.contact(each.peer) is None:
-                    nursery.start_soon(meet, each)
+        for provider in self._walks.sifted(providers):
+            existing = self._found.get(provider.peer)
+            if existing is None or (provider.addresses and not existing.addresses):
+                self._found[provider.peer] = provider
+                if self._node.connections.contact(provider.peer) is None:
+                    nursery.start_soon(connect, provider)
 
-    async def _provide(self, key: bytes, nodes: list[FoundPeer], visits: Visits) -> None:
-        """Leaves word of us at these nodes, if we can be reached at an address that they would pass on."""
-        own = self._own_word()
-        if not own.addresses:
+    async def _provide(self, key: bytes, nodes: list[FoundPeer], connections: Visits) -> None:
+        """Publish a provider record on `nodes`, if this peer has an address that they would forward."""
+        local_info = self._own_word()
+        if not local_info.addresses:
             return
 
-        async def tell(node: FoundPeer) -> None:
+        async def publish(node: FoundPeer) -> None:
             try:
-                await visits.tell(node, KadMessage(KadKind.ADD_PROVIDER, key, providers=(own,)))
+                await connections.tell(node, KadMessage(KadKind.ADD_PROVIDER, key, providers=(local_info,)))
             except StreamBroken as error:
                 log.debug("cannot publish the provider record", peer=node.peer, reason=str(error))
             else:
@@ -193,10 +196,10 @@ class Dht:
 
         async with trio.open_nursery() as nursery:
             for node in nodes:
-                nursery.start_soon(tell, node)
+                nursery.start_soon(publish, node)
 
     def _shown(self) -> tuple[FoundPeer, tuple[str, ...]]:
-        """The addresses that others find of us, and the names under which they find them."""
+        """Return the addresses and aliases that this peer advertises."""
         return self._own_word(), self._node.aliases.now.spoken
 
     def _own_word(self) -> FoundPeer:

@@ -1,11 +1,12 @@
-"""Members on the same network find each other by multicast DNS, within seconds and with nothing configured.
+"""Zero-configuration discovery of members on the local network through multicast DNS.
 
-To others we look like any libp2p node with a random name: a service `_p2p._udp.local` whose TXT record holds addresses
-(github.com/libp2p/specs, discovery/mdns.md). Members compute that name, so we dial them and nobody else.
+To outsiders, this peer looks like any libp2p node with a random name: a `_p2p._udp.local` service whose TXT record
+lists its addresses (github.com/libp2p/specs, discovery/mdns.md). Members can compute the name, so only members are
+dialed.
 
-py-libp2p's own mDNS blocks the event loop at its start, calls back on foreign threads, and tells and reads only one
-address. We use `zeroconf` directly: it lives on an asyncio loop in a thread of its own, and
-`_RecordListener` hands over what it finds.
+py-libp2p's mDNS blocks the event loop at startup, invokes callbacks on other threads and handles only one address. This
+module uses `zeroconf` directly, which runs an asyncio loop in its own thread. `_RecordListener` passes its results to
+trio.
 """
 
 from collections import deque
@@ -45,15 +46,15 @@ _STRING_BYTES_MAX: Final = 255
 
 METHOD: Final = "mdns"
 QUESTIONS: Final = 2
-"""The questions that follow the first, which goes out before we show ourselves."""
+"""The number of queries after the first one, which is sent before the service is registered."""
 QUESTION_INTERVAL_S: Final = 1.0
 CHECK_INTERVAL_S: Final = 30.0
-"""The time between looks whether our interfaces or our name have changed; missing members are asked for again."""
+"""The interval for checking for interface or name changes and querying for missing members."""
 ANSWER_S: Final = 1.0
-"""The time for others to answer a question (RFC 6762, section 6: half a second)."""
+"""How long to wait for responses. RFC 6762, section 6, allows a delay of half a second."""
 CLOSE_TIMEOUT_S: Final = 1.0
 HEARD_MAX: Final = 64
-"""Records that wait to be looked at; when more come, the oldest are lost."""
+"""The maximum number of unprocessed records. The oldest are dropped first."""
 SEEN_MAX: Final = 256
 MEETINGS_MAX: Final = 8
 _QUERY, _PTR, _IN = 0, 12, 1
@@ -61,7 +62,7 @@ _QUERY, _PTR, _IN = 0, 12, 1
 
 @dataclass(frozen=True, slots=True)
 class _OwnRecords:
-    """The records that others see: on the networks of these interfaces, under these names, this TXT record."""
+    """The advertised service: its interfaces, instance names, port and TXT record."""
 
     interfaces: tuple[str, ...]
     names: tuple[str, ...]
@@ -70,11 +71,11 @@ class _OwnRecords:
 
 
 class Mdns:
-    """Shows us on the local network, and meets the members that show themselves."""
+    """Advertises this peer on the local network and connects to the members that it discovers."""
 
-    def __init__(self, node: Node, acquaintances: Acquaintances) -> None:
+    def __init__(self, node: Node, handshake: Acquaintances) -> None:
         self._node = node
-        self._acquaintances = acquaintances
+        self._acquaintances = handshake
         self._heard: deque[tuple[str, bytes]] = deque(maxlen=HEARD_MAX)
         self._news = trio.Event()
         self._seen: dict[PeerId, FoundPeer] = {}
@@ -82,15 +83,15 @@ class Mdns:
         self._ask: Callable[[], None] = lambda: None
 
     async def look(self) -> list[FoundPeer]:
-        """Asks who is there, and tells which members have answered; each is dialled as soon as it does."""
+        """Send a query and return the members that respond. Each is dialed as soon as its response arrives."""
         self._seen.clear()
         self._ask()
         await trio.sleep(ANSWER_S)
         return list(self._seen.values())
 
     async def run(self) -> None:
-        """Runs until cancelled."""
-        complaint = ""
+        """Run until cancelled."""
+        last_error = ""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._hear_all, nursery)
             while True:
@@ -101,14 +102,16 @@ class Mdns:
                 try:
                     async with self._showing(records):
                         await self._ask_around(records)
-                except (OSError, ZeroconfError) as error:  # such as an interface that has just gone
-                    emit = log.debug if complaint == str(error) else log.warning
+                except (OSError, ZeroconfError) as error:  # For example, an interface has just disappeared.
+                    emit = log.debug if last_error == str(error) else log.warning
                     emit("mDNS failed; members on the local network cannot discover this peer", reason=str(error))
-                    complaint = str(error)
+                    last_error = str(error)
                     await self._change()
 
     async def _ask_around(self, records: _OwnRecords) -> None:
-        """A few times at once, then now and then while members are missing; returns when there is more to show."""
+        """Send the startup queries, then query periodically while members are missing. Return when the records
+        change.
+        """
         for _ in range(QUESTIONS):
             self._ask()
             await trio.sleep(QUESTION_INTERVAL_S)
@@ -118,14 +121,14 @@ class Mdns:
             await self._change()
 
     async def _change(self) -> None:
-        """Waits until our addresses or names have changed, or might have."""
+        """Wait for an address or alias change, or for `CHECK_INTERVAL_S`."""
         with trio.move_on_after(CHECK_INTERVAL_S):
             async with trio.open_nursery() as nursery:
                 for changed in (self._node.addresses.changed, self._node.aliases.changed):
                     nursery.start_soon(_end_at, changed, nursery.cancel_scope)
 
     def _own_records(self) -> _OwnRecords | None:
-        """None where there is no local network to show ourselves to."""
+        """Return the records to advertise, or None if there is no suitable interface."""
         loopback = self._node.settings.mdns == "loopback"
         bound = map(str, expand_wildcards(self._node.host.get_transport_addrs()))
         addresses = [text for text in bound if (ip := ip_of(text)) and ip.is_loopback == loopback]
@@ -145,7 +148,7 @@ class Mdns:
 
     @asynccontextmanager
     async def _showing(self, records: _OwnRecords) -> AsyncGenerator[None]:
-        """While the context stands, questions are answered, and `_ask` asks. Raises OSError."""
+        """Respond to queries and enable `_query` for the duration of the context. May raise OSError."""
         zeroconf = await trio.to_thread.run_sync(
             partial(Zeroconf, interfaces=list(records.interfaces), use_asyncio=False)
         )
@@ -169,41 +172,41 @@ class Mdns:
             await self._news.wait()
             self._news = trio.Event()
             while self._heard:
-                found = self._member_untrusted(*self._heard.popleft())
-                if found is not None:
-                    self._see(found, nursery)
+                info = self._member_untrusted(*self._heard.popleft())
+                if info is not None:
+                    self._see(info, nursery)
 
     def _member_untrusted(self, name: str, text: bytes) -> FoundPeer | None:
-        """The member that a record shows: we know it, or it has the name that only members know to give it.
+        """Return the advertised peer if it is a known member or uses a name that only members can compute.
 
-        So one is found that slept while the names changed. Anybody may tell other addresses of it. That costs us a few
-        dials in vain: the handshake proves who answers.
+        Accepting known members under any name finds those that were offline when the aliases rotated. Forged addresses
+        only cost a few failed dials, because the handshake authenticates the peer.
         """
         try:
-            found = found_in_untrusted(text)
+            info = found_in_untrusted(text)
         except BadMessage:
             return None
-        if found.peer == self._node.own:
+        if info.peer == self._node.own:
             return None
-        if not self._node.is_member(found.peer) and name not in self._names(found.peer):
+        if not self._node.is_member(info.peer) and name not in self._names(info.peer):
             return None
         loopback = self._node.settings.mdns == "loopback"
-        near = [text for text in found.addresses if (ip := ip_of(text)) and ip.is_loopback == loopback]
-        return FoundPeer(found.peer, tuple(near))
+        addresses = [text for text in info.addresses if (ip := ip_of(text)) and ip.is_loopback == loopback]
+        return FoundPeer(info.peer, tuple(addresses))
 
-    def _see(self, found: FoundPeer, nursery: trio.Nursery) -> None:
+    def _see(self, info: FoundPeer, nursery: trio.Nursery) -> None:
         if len(self._seen) < SEEN_MAX:
-            self._seen[found.peer] = found
-        known = self._node.connections.contact(found.peer) is not None or found.peer in self._meetings
-        if not known and len(self._meetings) < MEETINGS_MAX:
-            self._meetings.add(found.peer)
-            nursery.start_soon(self._meet, found)
+            self._seen[info.peer] = info
+        is_handled = self._node.connections.contact(info.peer) is not None or info.peer in self._meetings
+        if not is_handled and len(self._meetings) < MEETINGS_MAX:
+            self._meetings.add(info.peer)
+            nursery.start_soon(self._meet, info)
 
-    async def _meet(self, found: FoundPeer) -> None:
+    async def _meet(self, info: FoundPeer) -> None:
         try:
-            await self._acquaintances.meet(found, METHOD)
+            await self._acquaintances.meet(info, METHOD)
         finally:
-            self._meetings.discard(found.peer)
+            self._meetings.discard(info.peer)
 
 
 async def _end_at(event: trio.Event, scope: trio.CancelScope) -> None:
@@ -212,32 +215,34 @@ async def _end_at(event: trio.Event, scope: trio.CancelScope) -> None:
 
 
 class _RecordListener(RecordUpdateListener):
-    """Hands TXT records of libp2p nodes from the thread of zeroconf to trio."""
+    """Passes the TXT records of libp2p nodes from the zeroconf thread to trio."""
 
-    def __init__(self, heard: deque[tuple[str, bytes]], wake: Callable[[], None]) -> None:
-        self._heard = heard
+    def __init__(self, received: deque[tuple[str, bytes]], wake: Callable[[], None]) -> None:
+        self._heard = received
         self._wake = wake
         self._trio = trio.lowlevel.current_trio_token()
 
     def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
-        """Called on the thread of zeroconf with all that one packet held."""
-        texts = [each.new for each in records if isinstance(each.new, DNSText)]
-        ours = [(text.name.lower().removesuffix(f".{SERVICE}"), text.text) for text in texts if _is_libp2p(text)]
-        if ours:
-            self._heard.extend(ours)
+        """Handle the records of one packet. Called on the zeroconf thread."""
+        txt_records = [update.new for update in records if isinstance(update.new, DNSText)]
+        libp2p_records = [
+            (text.name.lower().removesuffix(f".{SERVICE}"), text.text) for text in txt_records if _is_libp2p(text)
+        ]
+        if libp2p_records:
+            self._heard.extend(libp2p_records)
             with suppress(trio.RunFinishedError):
                 self._trio.run_sync_soon(self._wake, idempotent=True)
 
 
 def text_of(peer: PeerId, addresses: Iterable[str]) -> bytes:
-    """The content of the TXT record: each string with its length before it; at most `ADDRESSES_MAX` addresses."""
+    """Encode up to `ADDRESSES_MAX` addresses as the length-prefixed strings of a TXT record."""
     strings = (_KEY + f"{address}/p2p/{peer}".encode() for address in addresses)
-    fit = [string for string in strings if len(string) <= _STRING_BYTES_MAX]
-    return b"".join(bytes([len(string)]) + string for string in fit[:ADDRESSES_MAX])
+    valid = [string for string in strings if len(string) <= _STRING_BYTES_MAX]
+    return b"".join(bytes([len(string)]) + string for string in valid[:ADDRESSES_MAX])
 
 
 def found_in_untrusted(text: bytes) -> FoundPeer:
-    """The peer that a TXT record speaks of. Raises BadMessage if there is none, or more than one, or none like ours."""
+    """Decode a TXT record. Raise BadMessage unless it names exactly one peer with a supported ID."""
     addresses: dict[str, None] = {}
     peers: set[str] = set()
     for string in _strings(text[:TEXT_BYTES_MAX]):
@@ -246,7 +251,7 @@ def found_in_untrusted(text: bytes) -> FoundPeer:
             peers.add(peer)
             addresses[address] = None
     if len(peers) != 1:
-        raise BadMessage("no peer, or several")
+        raise BadMessage("the TXT record must name exactly one peer")
     return FoundPeer(decode_peer_id_untrusted(peers.pop()), tuple(addresses)[:ADDRESSES_MAX])
 
 
@@ -262,7 +267,7 @@ def _is_libp2p(text: DNSText) -> bool:
 
 
 def _register(zeroconf: Zeroconf, name: str, records: _OwnRecords) -> None:
-    """Answers under this name from now on, and says so, which takes a second or two. Blocks."""
+    """Register and announce the service under `name`. Blocks for a second or two."""
     info = ServiceInfo(
         SERVICE,
         f"{name}.{SERVICE}",
@@ -271,10 +276,10 @@ def _register(zeroconf: Zeroconf, name: str, records: _OwnRecords) -> None:
         server=f"{name}.local.",
         parsed_addresses=list(records.interfaces),
     )
-    zeroconf.register_service(info, cooperating_responders=True)  # names like ours need no search for a namesake
+    zeroconf.register_service(info, cooperating_responders=True)  # The names are unique, so skip conflict probing.
 
 
 def _ask(zeroconf: Zeroconf) -> None:
-    question = DNSOutgoing(_QUERY)
-    question.add_question(DNSQuestion(SERVICE, _PTR, _IN))
-    zeroconf.send(question)
+    query = DNSOutgoing(_QUERY)
+    query.add_question(DNSQuestion(SERVICE, _PTR, _IN))
+    zeroconf.send(query)

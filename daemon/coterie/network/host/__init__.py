@@ -1,1 +1,1 @@
-"""A py-libp2p host that one peer cannot bring down. It says which protocols are spoken with which peers."""
+"""A py-libp2p host hardened against misbehaving peers, with per-protocol access control."""

@@ -1,7 +1,7 @@
-"""The one table of which protocols are open to members, neighbours and strangers.
+"""The access table that maps each protocol to the trust level it requires.
 
-Everything that the host answers stands here, and what does not cannot be registered. Who may not speak a protocol is
-told that we do not know it. Behind an open door each protocol has limits of its own.
+Only protocols in the table can be registered. A peer without access is told that the protocol is not supported. Each
+protocol also enforces its own limits.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,11 +13,11 @@ from coterie_protocols.identity import PeerId
 
 
 class Trust(IntEnum):
-    """The degrees of trust in a peer, least first."""
+    """The trust levels, lowest first."""
 
     STRANGER = 0
     NEIGHBOUR = 1
-    """Another stranger, but we chose to be connected to it: a node of the DHT, a relay."""
+    """A non-member that this peer chose to connect to, such as a DHT node or a relay."""
     MEMBER = 2
 
 
@@ -27,20 +27,21 @@ _BITSWAP: Final = "/ipfs/bitswap/1.2.0"
 _RELAY: Final = "/libp2p/circuit/relay/0.2.0/hop"
 
 OPEN_TO: Final[Mapping[str, Trust]] = {
-    # A newcomer says who invited it, and is a member or gone a moment later (`frames`). Its announcements count from
-    # when it is one, on a stream that stands already (`gossip`).
+    # A joining peer presents its invitation and is then admitted or disconnected (`frames`). Its announcements are
+    # accepted on the existing stream once it is a member (`gossip`).
     "/coterie/frames/1": Trust.STRANGER,
     "/meshsub/1.1.0": Trust.STRANGER,
     "/meshsub/1.0.0": Trust.STRANGER,
-    # Says nothing to who does not know the coterie.
+    # Reveals nothing to peers that do not know the coterie.
     "/coterie/acquaintance/1": Trust.STRANGER,
     "/coterie/fetch/1": Trust.MEMBER,
-    # What any libp2p node expects of another.
+    # Expected of every libp2p node.
     "/ipfs/id/1.0.0": Trust.STRANGER,
     "/ipfs/ping/1.0.0": Trust.STRANGER,
-    # Blobs go to those alone whom the owner names; that may be anyone.
+    # Blobs are served only to members and `blob_readers`, which may include anyone.
     _BITSWAP: Trust.STRANGER,
-    # Through us strangers may knock at members, as newcomers must. Others connect to us through relays that we chose.
+    # Joining peers must be able to reach members through this relay. Inbound circuits are accepted only from relays
+    # that this peer chose.
     _RELAY: Trust.STRANGER,
     "/libp2p/circuit/relay/0.2.0/stop": Trust.NEIGHBOUR,
     "/libp2p/dcutr": Trust.MEMBER,
@@ -48,22 +49,24 @@ OPEN_TO: Final[Mapping[str, Trust]] = {
 }
 
 UNTOLD: Final = frozenset(protocol for protocol in OPEN_TO if protocol.startswith(("/coterie/", "/meshsub/")))
-"""Open to strangers that ask for it by name, which identify does not tell them."""
+"""Protocols that non-members may negotiate but that identify does not list for them."""
 
 
 def require_listed(protocol: str) -> None:
-    """Returns if the table has the protocol. Raises KeyError."""
+    """Raise KeyError if `protocol` is not in the access table."""
     if protocol not in OPEN_TO:
-        raise KeyError(f"{protocol} has no line in coterie.network.gating.OPEN_TO: to whom is it open?")
+        raise KeyError(f"{protocol} has no entry in coterie.network.host.gating.REQUIRED_TRUST")
 
 
 def is_open(protocol: str, trust: Trust) -> bool:
-    """May a peer speak this protocol with us?"""
     return protocol in OPEN_TO and trust >= OPEN_TO[protocol]
 
 
 def is_offered(protocol: str, peer: PeerId, trust: Trust, settings: NetworkSettings) -> bool:
-    """Does identify tell the peer that we speak it? Only where we would do what it is for: others act on it at once."""
+    """Return whether identify lists `protocol` for `peer`.
+
+    Peers act on the list immediately, so it includes only services that they would be granted.
+    """
     if trust is Trust.MEMBER:
         return protocol in OPEN_TO
     if protocol == _RELAY:

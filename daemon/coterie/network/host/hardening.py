@@ -1,11 +1,12 @@
-"""A py-libp2p host that one peer cannot bring down: Noise and yamux over TCP, and nothing else.
+"""A py-libp2p host hardened against misbehaving peers, restricted to Noise and yamux over TCP.
 
-What is repaired, and what happens without it:
-- secio and plaintext are among the default handshakes, and plaintext proves nothing: anybody can be anybody
-- an exception in a stream handler ends the host, and five bytes are enough to cause one
-- each inbound connection holds a token and a task until the process ends: the 251st is refused for ever
-- the auto-connector dials every address that anybody ever told us
-- the library retries dials four times over; our keepers do that, with jitter
+It works around these py-libp2p defaults:
+
+- secio and plaintext are offered as handshakes, and plaintext lets any peer impersonate another.
+- An exception in a stream handler stops the host, and five bytes are enough to cause one.
+- Each inbound connection holds a token and a task until the process exits, so the 251st is always rejected.
+- The auto-connector dials every address that it has ever received.
+- Dials are retried four times. `Reconnector` retries instead, with jitter.
 """
 
 import logging  # noqa: TID251 - silences py-libp2p's loggers
@@ -68,14 +69,14 @@ AddressesFactory = Callable[[Sequence[Multiaddr]], list[Multiaddr]]
 
 
 def quiet_library_logs() -> None:
-    """The library logs refused dials and ended streams as errors, some on a logger that sets its own level."""
+    """Silence py-libp2p, which logs failed dials and closed streams as errors, partly on loggers with fixed levels."""
     for name in _QUIET:
         logging.getLogger(name).setLevel(logging.CRITICAL)
     for name in list(logging.Logger.manager.loggerDict):
         if name.startswith("libp2p."):
             logging.getLogger(name).setLevel(logging.CRITICAL)
     logging.getLogger("libp2p").propagate = True
-    logging.getLogger().addFilter(_not_of_library)  # parts of it log on the root logger
+    logging.getLogger().addFilter(_not_of_library)  # Some py-libp2p modules use the root logger.
 
 
 def _not_of_library(record: logging.LogRecord) -> bool:
@@ -84,7 +85,7 @@ def _not_of_library(record: logging.LogRecord) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class HostPolicy:
-    """The host's questions about other peers, and its handlers for them."""
+    """The trust lookup, admission control and callbacks that the host needs."""
 
     nursery: trio.Nursery
     trust_of: TrustOf
@@ -94,7 +95,7 @@ class HostPolicy:
 
 
 def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFactory, policy: HostPolicy) -> BasicHost:
-    """A host that is not running yet. Raises RuntimeError if the library is not the one that this is written for."""
+    """Create a host without starting it. Raise RuntimeError if py-libp2p is not the pinned version."""
     require_pinned_library()
     quiet_library_logs()
     repair_windows()
@@ -106,7 +107,7 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
             key_pair=pair,
             sec_opt={NOISE: NoiseTransport(pair, noise_privkey=create_noise_key_pair().private_key)},
             muxer_opt={cast(Any, YAMUX): Yamux},
-            listen_addrs=[Multiaddr("/ip4/127.0.0.1/tcp/0")],  # for its transport; where we listen is said to `run`
+            listen_addrs=[Multiaddr("/ip4/127.0.0.1/tcp/0")],  # Selects the transport; `run` gets the real addresses.
             connection_config=_connection_config(settings),
             addrs_factory=cast(Any, announced),
             disable_identify_address_discovery=True,
@@ -114,7 +115,7 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
     )
     swarm = cast(Swarm, host.get_network())
     cast(Any, host).get_addrs = partial(_addresses, host, announced)
-    swarm.set_resource_manager(None)  # a default one is there, and each refusal costs it a slot for ever
+    swarm.set_resource_manager(None)  # The default manager leaks a slot on every rejection.
     swarm.retry_config = RetryConfig(max_retries=0)
     _dial_nobody_unasked(swarm)
     _replace_streams(host, swarm, settings, policy)
@@ -126,39 +127,39 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
 
 def _propose_at_once(host: BasicHost, swarm: Swarm) -> None:
     upgrader = cast(Any, swarm.upgrader)
-    for negotiating in (host, upgrader.security_multistream._selector, upgrader.muxer_multistream._selector):
-        negotiating.multiselect_client = Proposer()
+    for negotiator in (host, upgrader.security_multistream._selector, upgrader.muxer_multistream._selector):
+        negotiator.multiselect_client = Proposer()
 
 
-def _guard_handshakes(swarm: Swarm, key: bytes | None, tally: Tally) -> None:
-    """Whatever they go over: a relay, too, sees no more of a private network than others."""
+def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: Tally) -> None:
+    """Apply the handshake size limit and the private network key to every connection, including relayed ones."""
     upgrader = cast(Any, swarm.upgrader)
     secure, multiplex = swarm.upgrader.upgrade_security, swarm.upgrader.upgrade_connection
     limits = WeakKeyDictionary[ISecureConn, HandshakeLimit]()
 
-    async def secure_within(raw: "IRawConnection", is_initiator: bool, peer: ID | None = None) -> ISecureConn:
+    async def secure_with_limit(raw: "IRawConnection", is_initiator: bool, peer: ID | None = None) -> ISecureConn:
         limit = HandshakeLimit(raw, b"" if key else GREETING)
         try:
             secured = await secure(PrivateConnection(raw, key) if key else raw, is_initiator, peer)
-        except Exception as error:  # the library wraps what we raise, in one type or another
+        except Exception as error:  # py-libp2p wraps our exception in various types.
             if isinstance(innermost(error), WrongNetworkKey):
-                tally.dropped[OTHER_NETWORK] += 1
+                counters.dropped[OTHER_NETWORK] += 1
             raise
         limits[secured] = limit
         return secured
 
-    async def multiplex_then(secured: ISecureConn, peer: ID) -> "IMuxedConn":
+    async def multiplex_and_lift_limit(secured: ISecureConn, peer: ID) -> "IMuxedConn":
         muxed = await multiplex(secured, peer)
         limits.pop(secured).lift()
         return muxed
 
-    upgrader.upgrade_security, upgrader.upgrade_connection = secure_within, multiplex_then
+    upgrader.upgrade_security, upgrader.upgrade_connection = secure_with_limit, multiplex_and_lift_limit
 
 
 def _addresses(host: BasicHost, announced: AddressesFactory) -> list[Multiaddr]:
-    """The addresses for identify. The library's own would have us live at our relay's address."""
-    own = Multiaddr(f"/p2p/{host.get_id()}")
-    return [address.encapsulate(own) for address in announced(host.get_transport_addrs())]
+    """Return the addresses for identify. py-libp2p's own method would report a relay's address as ours."""
+    peer_suffix = Multiaddr(f"/p2p/{host.get_id()}")
+    return [address.encapsulate(peer_suffix) for address in announced(host.get_transport_addrs())]
 
 
 def _connection_config(settings: NetworkSettings) -> ConnectionConfig:
@@ -167,7 +168,7 @@ def _connection_config(settings: NetworkSettings) -> ConnectionConfig:
         min_connections=0,
         low_watermark=0,
         high_watermark=settings.connections_max,
-        max_connections_per_peer=settings.connections_max,  # ours is kept at once, this one by a later sweep
+        max_connections_per_peer=settings.connections_max,  # Enforced on admission, not by py-libp2p's sweep.
         inbound_upgrade_timeout=settings.handshake_timeout_s,
         outbound_upgrade_timeout=settings.handshake_timeout_s,
         outbound_stream_protocol_negotiation_timeout=NEGOTIATION_TIMEOUT_S,
@@ -177,15 +178,15 @@ def _connection_config(settings: NetworkSettings) -> ConnectionConfig:
 def _dial_nobody_unasked(swarm: Swarm) -> None:
     connector = cast(Any, swarm.auto_connector)
     connector.maybe_connect = _nothing
-    connector.record_disconnect = _forget  # it would remember everybody for ever
+    connector.record_disconnect = _forget  # The original never discards its entries.
 
 
 def _forget(_: ID) -> None:
-    """Does nothing, in place of something that nobody needs."""
+    """Do nothing. Replaces an unneeded py-libp2p callback."""
 
 
 async def _nothing(*_: object) -> None:
-    """Does nothing, in place of something that nobody needs."""
+    """Do nothing. Replaces an unneeded py-libp2p coroutine."""
 
 
 def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
@@ -193,69 +194,69 @@ def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, p
     streams.register(IDENTIFY, Identify(host, settings, policy.trust_of).answer)
     host.remove_stream_handler(IDENTIFY_PUSH)
     swarm.set_stream_handler(cast(Any, streams.handle))
-    replaced = cast(Any, host)
-    replaced.set_stream_handler = streams.register
+    patched = cast(Any, host)
+    patched.set_stream_handler = streams.register
 
-    def forget(connection: SwarmConn) -> None:
-        """Thirty kilobytes of each node of the DHT that we ever visited would add up."""
-        left(connection)
+    def clear_peer_data(connection: SwarmConn) -> None:
+        """Free the peerstore entry, which would otherwise retain 30 kB for every DHT node ever contacted."""
+        on_disconnected(connection)
         peer = connection.muxed_conn.peer_id
         if not swarm.get_connections(peer):
             with suppress(PeerStoreError):
                 swarm.peerstore.clear_peerdata(peer)
 
-    left = replaced._on_notifee_disconnected
-    # The parts that ask a new peer something do so themselves; done here as well, it is a tenth of a connection's cost.
-    replaced._on_notifee_connected, replaced._on_notifee_disconnected = _nothing, forget
-    # Eight tasks for each stream, of which nobody wants to hear.
+    on_disconnected = patched._on_notifee_disconnected
+    # Components query new peers themselves. Doing it here too would add 10% to the cost of a connection.
+    patched._on_notifee_connected, patched._on_notifee_disconnected = _nothing, clear_peer_data
+    # These unused notifications would spawn eight tasks per stream.
     cast(Any, swarm).notify_opened_stream = cast(Any, swarm).notify_closed_stream = _nothing
 
 
 def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
-    add, pacing = swarm.add_conn, Pacing(settings, policy.trust_of)
+    add, throttle = swarm.add_conn, Pacing(settings, policy.trust_of)
 
-    async def add_repaired(muxed_conn: Yamux, direction: str = "unknown") -> SwarmConn:
-        put_under(muxed_conn, YamuxCarrier(muxed_conn, pacing))
+    async def add_patched(muxed_conn: Yamux, direction: str = "unknown") -> SwarmConn:
+        put_under(muxed_conn, YamuxCarrier(muxed_conn, throttle))
         watch_by_kernel(muxed_conn)
         return await add(muxed_conn, direction)
 
     async def accept(closer: "ReadWriteCloser", listener: Multiaddr) -> None:
-        """Waits for the end of the connection, where the library's handler waits for that of the swarm."""
+        """Wait until the connection ends. py-libp2p's handler waits until the swarm stops."""
         raw = RawConnection(closer, initiator=False)
         try:
             await swarm.upgrade_inbound_raw_conn(raw, listener)
-        except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("inbound connection failed", reason=repr(error))
             await raw.close()
 
-    replaced = cast(Any, swarm)
-    replaced.add_conn, replaced._handle_inbound_connection = add_repaired, accept
+    patched = cast(Any, swarm)
+    patched.add_conn, patched._handle_inbound_connection = add_patched, accept
     _replace_listeners(swarm, policy)
     for transport in swarm.transport_manager.get_transports():
         _bound_dials(transport, settings.dial_timeout_s)
 
 
 def _bound_dials(transport: ITransport, timeout_s: float) -> None:
-    """Limits the time of a dial without an answer: less than that of a peer that is slow to shake hands."""
+    """Apply a connect timeout to `transport`, separate from the longer handshake timeout."""
 
-    def bounded(dial: Callable[..., Awaitable[object]]) -> Callable[..., Awaitable[object]]:
-        async def within(*arguments: object) -> object:
+    def add_timeout(dial: Callable[..., Awaitable[object]]) -> Callable[..., Awaitable[object]]:
+        async def dial_with_timeout(*arguments: object) -> object:
             with trio.fail_after(timeout_s):
                 return await dial(*arguments)
 
-        return within
+        return dial_with_timeout
 
     for name in ("dial", "dial_with_source"):
         if hasattr(transport, name):
-            setattr(transport, name, bounded(getattr(transport, name)))
+            setattr(transport, name, add_timeout(getattr(transport, name)))
 
 
 def _replace_listeners(swarm: Swarm, policy: HostPolicy) -> None:
-    def tcp(greet: Greet) -> TcpListener:
-        return TcpListener(greet, plain, policy.nursery, policy.admission, policy.tally)
+    def tcp(handler: Greet) -> TcpListener:
+        return TcpListener(handler, plain, policy.nursery, policy.admission, policy.tally)
 
-    def websocket(greet: Greet) -> TcpListener:
-        return TcpListener(greet, accept_websocket, policy.nursery, policy.admission, policy.tally, suffix="/ws")
+    def websocket(handler: Greet) -> TcpListener:
+        return TcpListener(handler, accept_websocket, policy.nursery, policy.admission, policy.tally, suffix="/ws")
 
     for transport in swarm.transport_manager.get_transports():
         if isinstance(transport, TCP):

@@ -1,6 +1,6 @@
-"""Answers `/ipfs/id/1.0.0`, https://github.com/libp2p/specs/tree/master/identify
+"""The `/ipfs/id/1.0.0` handler: https://github.com/libp2p/specs/tree/master/identify
 
-The library's own answer tells everybody all our addresses and protocols, and signs them each time.
+py-libp2p's handler reveals all addresses and protocols to every peer, and signs them on each request.
 """
 
 from collections.abc import Iterable
@@ -21,38 +21,38 @@ if TYPE_CHECKING:
 
 PROTOCOL_VERSION: Final = "ipfs/0.1.0"
 AGENT: Final = "py-libp2p"
-"""The name of the library: nobody outside needs to know what program this is."""
+"""The agent version. It names only the library, so that outsiders cannot identify the program."""
 WRITE_TIMEOUT_S: Final = 5.0
 
 
 class Identify:
-    """Answers with what the asker may know."""
+    """Responds with the addresses and protocols that the requester may see."""
 
-    def __init__(self, host: BasicHost, settings: NetworkSettings, trust_of: TrustOf) -> None:
+    def __init__(self, host: BasicHost, settings: NetworkSettings, get_trust: TrustOf) -> None:
         self._host = host
         self._settings = settings
-        self._trust_of = trust_of
+        self._trust_of = get_trust
         self._key = host.get_public_key().serialize()
 
     async def answer(self, stream: "INetStream") -> None:
-        """Writes one message. Raises StreamBroken."""
+        """Write the identify message. Raise StreamBroken on failure."""
         remote = stream.get_remote_address()
         peer = peer_of(stream)
         trust = self._trust_of(peer)
-        spoken = [str(protocol) for protocol in self._host.multiselect.handlers if protocol is not None]
+        protocols = [str(protocol) for protocol in self._host.multiselect.handlers if protocol is not None]
         message = Message(
             protocol_version=PROTOCOL_VERSION,
             agent_version=AGENT,
             public_key=self._key,
             listen_addrs=[address.to_bytes() for address in self._addresses(remote[0] if remote else "")],
             observed_addr=_endpoint(*remote).to_bytes() if remote else None,
-            protocols=[protocol for protocol in spoken if is_offered(protocol, peer, trust, self._settings)],
+            protocols=[protocol for protocol in protocols if is_offered(protocol, peer, trust, self._settings)],
         )
         await write_message(stream, message, WRITE_TIMEOUT_S)
 
-    def _addresses(self, asker: str) -> list[Multiaddr]:
+    def _addresses(self, requester: str) -> list[Multiaddr]:
         announced = (str(address).removesuffix(f"/p2p/{self._host.get_id()}") for address in self._host.get_addrs())
-        return [Multiaddr(text) for text in presentable(announced, asker)]
+        return [Multiaddr(text) for text in presentable(announced, requester)]
 
 
 def _endpoint(host: str, port: int) -> Multiaddr:
@@ -60,16 +60,16 @@ def _endpoint(host: str, port: int) -> Multiaddr:
     return Multiaddr(f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}")
 
 
-def presentable(addresses: Iterable[str], asker: str) -> list[str]:
-    """The addresses that are of use to somebody at the IP address `asker`; without one it is taken for an outsider.
+def presentable(addresses: Iterable[str], requester: str) -> list[str]:
+    """Return the addresses that are useful to a peer at the IP address `requester`.
 
-    As go-libp2p does it: a peer on this machine is told all, others nothing of loopback, and those outside our
-    network what is global alone.
+    As in go-libp2p, a peer on this machine gets all addresses, a peer on the local network gets all but loopback, and
+    any other peer, or one without an IP address, gets only global ones.
     """
-    host = ip_address(asker) if asker else None
+    host = ip_address(requester) if requester else None
     if host is not None and host.is_loopback:
         return list(addresses)
-    known = ((text, ip_of(text)) for text in addresses)
+    parsed = ((text, ip_of(text)) for text in addresses)
     if host is None or is_global(host):
-        return [text for text, ip in known if ip is None or is_global(ip)]
-    return [text for text, ip in known if ip is None or not ip.is_loopback]
+        return [text for text, ip in parsed if ip is None or is_global(ip)]
+    return [text for text, ip in parsed if ip is None or not ip.is_loopback]

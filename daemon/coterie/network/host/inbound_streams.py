@@ -1,6 +1,6 @@
-"""The streams that others open: they agree with us on a protocol, are answered, and harm nothing but themselves.
+"""Protocol negotiation, dispatch and error isolation for inbound streams.
 
-In place of the library's handler, whose lines have no limit, and which tells everybody all that we speak.
+Replaces py-libp2p's handler, which does not limit line lengths and lists all protocols to any peer.
 """
 
 from collections import Counter
@@ -35,28 +35,28 @@ PROPOSALS_MAX: Final = 16
 NEGOTIATION_TIMEOUT_S: Final = 5.0
 
 Fault = Callable[["INetStream", str], None]
-"""Is told of each stream that was reset because the peer broke the protocol, and why."""
+"""Called with the stream and the reason when a stream is reset for a protocol violation."""
 Handler = Callable[["INetStream"], Awaitable[None]]
 
 Answerer = Callable[[Link, "INetStream"], Awaitable[None]]
-"""Speaks a protocol on an inbound stream, until it ends.
+"""Handles an inbound stream until it ends.
 
-It may raise StreamBroken and BadMessage. Anything else is our own fault and ends the daemon.
+It may raise StreamBroken or BadMessage. Any other exception is a bug and stops the daemon.
 """
 
 
 def peer_of(stream: "INetStream") -> PeerId:
-    """The peer at the other end, as the handshake proved."""
+    """Return the authenticated ID of the remote peer."""
     return PeerId(stream.muxed_conn.peer_id.to_base58())
 
 
 class InboundStreams:
-    """Agrees on a protocol with each stream (https://github.com/multiformats/multistream-select) and handles it."""
+    """Negotiates each stream's protocol (https://github.com/multiformats/multistream-select) and runs its handler."""
 
-    def __init__(self, host: BasicHost, settings: NetworkSettings, trust_of: TrustOf, fault: Fault) -> None:
+    def __init__(self, host: BasicHost, settings: NetworkSettings, get_trust: TrustOf, on_fault: Fault) -> None:
         self._handlers = host.multiselect.handlers
-        self._trust_of = trust_of
-        self._fault = fault
+        self._trust_of = get_trust
+        self._fault = on_fault
         self._streams_max = {
             Trust.MEMBER: settings.streams_per_peer_max,
             Trust.NEIGHBOUR: settings.streams_per_peer_max,
@@ -65,12 +65,12 @@ class InboundStreams:
         self._streams = Counter[PeerId]()
 
     def register(self, protocol: "TProtocol", handler: Handler) -> None:
-        """Replaces the host's `set_stream_handler`. Raises KeyError if the table does not have the protocol."""
+        """Replace the host's `set_stream_handler`. Raise KeyError if the protocol is not in the access table."""
         require_listed(protocol)
         self._handlers[protocol] = handler
 
     async def handle(self, stream: "INetStream") -> None:
-        """Handles a stream until it is over."""
+        """Handle a stream until it ends."""
         peer = peer_of(stream)
         trust = self._trust_of(peer)
         if self._streams[peer] >= self._streams_max[trust]:
@@ -81,8 +81,8 @@ class InboundStreams:
         try:
             handler = await self._agree(stream, trust)
             await handler(stream)
-            await finish(stream)  # some of the library's handlers leave it half open
-        except Exception as error:  # noqa: BLE001 - a peer can make the library raise anything
+            await finish(stream)  # Some py-libp2p handlers leave the stream half-open.
+        except Exception as error:  # noqa: BLE001 - a peer can make py-libp2p raise any exception
             if not isinstance(error, IOException | RawConnError | SwarmException | StreamBroken):
                 log.debug("stream handler failed", peer=peer, reason=repr(error))
                 self._fault(stream, "broken stream")
@@ -93,11 +93,11 @@ class InboundStreams:
                 del self._streams[peer]
 
     async def _agree(self, stream: "INetStream", trust: Trust) -> Handler:
-        """The handler of the protocol that the peer wants. Raises StreamBroken and BadMessage."""
+        """Return the handler of the negotiated protocol. Raise StreamBroken or BadMessage on failure."""
         with trio.move_on_after(NEGOTIATION_TIMEOUT_S):
             await _say(stream, MULTISTREAM)
             if await _hear(stream) != MULTISTREAM:
-                raise BadMessage("no negotiation")
+                raise BadMessage("invalid multistream header")
             for _ in range(PROPOSALS_MAX):
                 line = await _hear(stream)
                 protocol = cast("TProtocol", line.decode(errors="replace").removesuffix("\n"))
@@ -107,8 +107,8 @@ class InboundStreams:
                     stream.set_protocol(protocol)
                     return handler
                 await _say(stream, NOT_KNOWN)
-            raise BadMessage("endless proposals")
-        raise StreamBroken("no proposal in time")
+            raise BadMessage("too many protocol proposals")
+        raise StreamBroken("protocol negotiation timed out")
 
 
 async def _say(stream: "INetStream", line: bytes) -> None:
@@ -120,29 +120,29 @@ async def _hear(stream: "INetStream") -> bytes:
 
 
 class Answering:
-    """Has each stream answered in a task of ours: the library would swallow what our own bugs raise."""
+    """Runs stream handlers in the adapter's own nursery, because py-libp2p would swallow their exceptions."""
 
     def __init__(self, nursery: trio.Nursery, host: BasicHost, connections: Connections) -> None:
         self._nursery = nursery
         self._host = host
         self._connections = connections
 
-    def register(self, protocol: str, answerer: Answerer, fault: str) -> None:
-        """Lets `answerer` speak this protocol from now on. Faults of others are counted under `fault`."""
+    def register(self, protocol: str, handler: Answerer, fault: str) -> None:
+        """Register `handler` for `protocol`. Protocol violations are counted under the reason `fault`."""
 
         async def accept(stream: "INetStream") -> None:
             link, done = self._connections.link_of(stream), trio.Event()
             if link is None:
                 await stream.reset()
                 return
-            self._nursery.start_soon(self._answer, answerer, fault, link, stream, done)
+            self._nursery.start_soon(self._answer, handler, fault, link, stream, done)
             await done.wait()
 
         self._host.set_stream_handler(cast(Any, protocol), accept)
 
-    async def _answer(self, answerer: Answerer, fault: str, link: Link, stream: "INetStream", done: trio.Event) -> None:
+    async def _answer(self, handler: Answerer, fault: str, link: Link, stream: "INetStream", done: trio.Event) -> None:
         try:
-            await answerer(link, stream)
+            await handler(link, stream)
         except StreamBroken as error:
             log.debug("stream ended", peer=link.peer, reason=str(error))
             await abandon(stream)

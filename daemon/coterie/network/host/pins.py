@@ -1,4 +1,4 @@
-"""The private names of py-libp2p that this adapter replaces or reads. A new version is a change of code."""
+"""The py-libp2p internals that this adapter patches or reads. Upgrading py-libp2p requires reviewing them."""
 
 from importlib.metadata import version
 from typing import Final
@@ -49,11 +49,13 @@ _NAMES: Final[tuple[tuple[object, tuple[str, ...]], ...]] = (
 
 
 def require_pinned_library() -> None:
-    """Returns if the installed py-libp2p is the one that this adapter is written for. Raises RuntimeError."""
+    """Raise RuntimeError unless the installed py-libp2p is the pinned version and has the expected attributes."""
     installed = version("libp2p")
     if installed != PINNED_VERSION:
-        raise RuntimeError(f"libp2p {installed} is installed, this adapter is written for {PINNED_VERSION}")
+        raise RuntimeError(f"libp2p {installed} is installed, but version {PINNED_VERSION} is required")
     for owner, names in _NAMES:
         for name in names:
             if not hasattr(owner, name):
-                raise RuntimeError(f"libp2p {installed}: {owner!r} has no {name}; it is not the published package")
+                raise RuntimeError(
+                    f"libp2p {installed} differs from the published package: {owner!r} has no attribute {name}"
+                )

@@ -1,1 +1,1 @@
-"""Carries messages between peers: frames, announcements to all, and answers of any length. Judges none of them."""
+"""Messaging between peers: frames, broadcast announcements and streamed responses. Payloads are not interpreted."""

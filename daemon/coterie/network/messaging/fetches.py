@@ -1,13 +1,13 @@
-"""Streams of bytes on request: `/coterie/fetch/1`.
+"""A request with a streamed response: `/coterie/fetch/1`.
 
-The client sends one frame, the request. The server answers with frames, whose first byte is their kind:
+The client sends the request as one frame. The server responds with frames whose first byte gives their kind:
 
-    0  chunk       the rest is a part of the answer; an empty one says "I am here, and there is nothing new"
-    1  end         the whole answer was sent; the rest is its length in bytes, as 8 bytes, big-endian
-    2  error       there is no more; the rest is UTF-8 text that says why
+- 0 (chunk): part of the response. An empty chunk is a keepalive.
+- 1 (end): the response is complete. The payload is its length in bytes, as a big-endian 8-byte integer.
+- 2 (error): the response has failed. The payload is the reason, in UTF-8.
 
-A stream that ends without one of the last two was broken off, and what came is not the answer. A client that reads
-nothing for `write_timeout_s`, with the window full, is broken off too.
+A stream that closes without an end or error frame was aborted, and its data is incomplete. The server also aborts if
+the window stays full for `write_timeout_s`.
 """
 
 from collections import Counter
@@ -46,21 +46,21 @@ RECORDS_QUEUED_MAX: Final = 2
 FREE_S_MAX: Final = 30.0
 FREE_LOOK_S: Final = 0.1
 LINGER_S: Final = 60.0
-"""The time for a client to read the last of an answer; a reset sooner would throw away what it has not read."""
+"""How long the client has to finish reading. An earlier reset would discard its unread data."""
 
 
 def encode_record(kind: bytes, data: bytes = b"") -> bytes:
-    """Encodes one frame of an answer."""
+    """Encode one frame of a response."""
     return encode_frame(kind + data)
 
 
 def encode_length(length: int) -> bytes:
-    """The length of an answer, as its end says it."""
+    """Encode the response length for the end frame."""
     return length.to_bytes(8, "big")
 
 
 class Fetches:
-    """Speaks both sides of the protocol: asks for blobs and logs, and answers."""
+    """The client and server of the fetch protocol, used for blobs and logs."""
 
     def __init__(
         self,
@@ -68,22 +68,22 @@ class Fetches:
         connections: Connections,
         serve: Serve,
         is_member: Callable[[PeerId], bool],
-        tally: Tally,
+        counters: Tally,
     ) -> None:
         self._settings = settings
         self._connections = connections
         self._serve = serve
         self._is_member = is_member
-        self._tally = tally
+        self._tally = counters
         self._serving = Counter[PeerId]()
 
     @asynccontextmanager
     async def fetch(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        """The chunks with which `peer` answers. Raises Unreachable, also while iterating."""
+        """Yield the chunks of the response from `peer`. Unreachable may also be raised during iteration."""
         if len(request) > self._settings.request_bytes_max:
-            raise ValueError(f"a request of {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
+            raise ValueError(f"the request has {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
         link, stream = await self._open(peer)
-        answer = _Answer(self._settings, self._tally, link, stream)
+        response = _Answer(self._settings, self._tally, link, stream)
         link.fetching = True
         try:
             try:
@@ -91,10 +91,10 @@ class Fetches:
             except StreamBroken as error:
                 raise Unreachable(str(error)) from error
             self._tally.fetches_made += 1
-            yield answer
+            yield response
         finally:
             link.fetching = False
-            await (finish(stream) if answer.complete else abandon(stream))
+            await (finish(stream) if response.complete else abandon(stream))
 
     async def _open(self, peer: PeerId) -> "tuple[Link, INetStream]":
         reason = "not connected"
@@ -106,36 +106,36 @@ class Fetches:
         raise Unreachable(f"{peer}: {reason}")
 
     async def _free_links(self, peer: PeerId) -> list[Link]:
-        """The best first, when it has room for an answer."""
+        """Wait until the best connection can accept a fetch, then return all connections, best first."""
         with trio.move_on_after(FREE_S_MAX):
-            while contact := self._connections.contact(peer):
-                links = contact.best_links()
+            while session := self._connections.contact(peer):
+                links = session.best_links()
                 if links[0].takes_answer:
                     return links
                 await trio.sleep(FREE_LOOK_S)
         return []
 
     async def answer(self, link: Link, stream: "INetStream") -> None:
-        """Serves one inbound stream to its end."""
+        """Serve one inbound stream."""
         reader = FrameReader(stream, self._settings.request_bytes_max, self._settings.write_timeout_s)
         try:
             with trio.fail_after(self._settings.write_timeout_s):
                 request = await reader.frame()
             if request is None:
-                raise StreamBroken("no request")
+                raise StreamBroken("no request received")
             await self._answer(link, stream, request)
             await finish(stream)
             with trio.move_on_after(LINGER_S):
                 await reader.frame()
         except trio.TooSlowError:
-            raise StreamBroken("no request in time") from None
+            raise StreamBroken("timed out waiting for the request") from None
         finally:
             await abandon(stream)
 
     async def _answer(self, link: Link, stream: "INetStream", request: bytes) -> None:
-        if objection := self._objection(link.peer):
-            self._tally.dropped[f"fetch: {objection}"] += 1
-            await write(stream, _refusal(objection), self._settings.write_timeout_s)
+        if reason := self._objection(link.peer):
+            self._tally.dropped[f"fetch: {reason}"] += 1
+            await write(stream, _refusal(reason), self._settings.write_timeout_s)
             return
         self._serving[link.peer] += 1
         try:
@@ -151,33 +151,33 @@ class Fetches:
         return ""
 
     async def _serve_request(self, link: Link, stream: "INetStream", request: bytes) -> None:
-        """Answers a request. One task reads the answer, which may be long in coming; another one writes."""
+        """Serve a request. One task reads the response, which may be slow, while another writes data and keepalives."""
         send, receive = trio.open_memory_channel[bytes](RECORDS_QUEUED_MAX)
-        broken: StreamBroken | None = None
+        failure: StreamBroken | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._read_answer, link, request, send)
             try:
                 await self._write_answer(stream, receive)
             except StreamBroken as error:
-                broken = error
+                failure = error
                 nursery.cancel_scope.cancel()
-        if broken:
-            raise broken
+        if failure:
+            raise failure
         self._tally.fetches_served += 1
 
     async def _read_answer(self, link: Link, request: bytes, send: "trio.MemorySendChannel[bytes]") -> None:
         sent_bytes, size = 0, self._settings.chunk_bytes_max
-        answer_bytes_max = self._settings.limited_answer_bytes_max if link.way is Way.LIMITED else maxsize
+        response_bytes_max = self._settings.limited_answer_bytes_max if link.way is Way.LIMITED else maxsize
         async with send:
             try:
                 async with self._serve(link.peer, request) as chunks:
-                    async for whole in chunks:
-                        chunk = whole[: answer_bytes_max - sent_bytes]
+                    async for data in chunks:
+                        chunk = data[: response_bytes_max - sent_bytes]
                         for start in range(0, len(chunk), size):
                             await send.send(encode_record(CHUNK, chunk[start : start + size]))
                         sent_bytes += len(chunk)
-                        if len(chunk) < len(whole):
-                            raise BadMessage("more than the relay between us lets pass")
+                        if len(chunk) < len(data):
+                            raise BadMessage("the response exceeds the relay's data limit")
             except BadMessage as error:
                 await send.send(_refusal(str(error)))
             else:
@@ -201,12 +201,12 @@ def _refusal(reason: str) -> bytes:
 
 
 class _Answer(AsyncIterator[bytes]):
-    """The client's end of a stream of chunks."""
+    """The client's iterator over the response chunks."""
 
-    def __init__(self, settings: NetworkSettings, tally: Tally, link: Link, stream: "INetStream") -> None:
+    def __init__(self, settings: NetworkSettings, counters: Tally, link: Link, stream: "INetStream") -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
         self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s)
-        self._tally = tally
+        self._tally = counters
         self._link = link
         self._received_bytes = 0
         self.complete = False
@@ -229,18 +229,18 @@ class _Answer(AsyncIterator[bytes]):
                 raise StopAsyncIteration
             elif kind == ERROR:
                 self.complete = True
-                raise Unreachable(f"{self._link.peer} refused: {data.decode(errors='replace')}")
+                raise Unreachable(f"{self._link.peer} rejected the request: {data.decode(errors='replace')}")
             else:
-                raise Unreachable(f"{self._link.peer} answered with what is no answer")
+                raise Unreachable(f"{self._link.peer} sent an invalid response")
 
     async def _record(self) -> bytes:
         try:
             record = await self._reader.frame(self._idle_timeout_s)
         except StreamSilent:
-            raise Unreachable(f"{self._link.peer} fell silent") from None
+            raise Unreachable(f"timed out waiting for {self._link.peer}") from None
         except (StreamBroken, BadMessage) as error:
-            raise Unreachable(f"{self._link.peer} broke off: {error}") from error
+            raise Unreachable(f"{self._link.peer} aborted the response: {error}") from error
         if record is None:
-            raise Unreachable(f"{self._link.peer} broke off")
+            raise Unreachable(f"{self._link.peer} aborted the response")
         self._tally.fetch_bytes_in += len(record)
         return record

@@ -1,15 +1,15 @@
-"""Frames between two peers: `/coterie/frames/1`, one long-lived stream in each direction.
+"""Frames between two peers: `/coterie/frames/1`, with one long-lived stream in each direction.
 
-Outbound, one writer per peer takes frames from a bounded queue, joins small ones, and opens its stream at the first
-frame and anew after a failure. A frame is given to a stream once: what was under way when a stream broke may be lost,
-never doubled. When there is a better way to the peer than the stream's, one without a relay say, the writer ends the
-stream, waits until the other side has read all of it, and goes on over there. So frames keep their order between two
-connected peers that lose no connection.
+Outbound, one writer per peer takes frames from a bounded queue and batches small ones. It opens its stream for the
+first frame and again after a failure. Delivery is at most once: frames in flight when a stream breaks may be lost but
+are never duplicated. When a better route appears, such as a direct connection, the writer closes the stream, waits for
+the peer to read it fully and continues on the new connection. Frames therefore stay in order unless a connection is
+lost.
 
-Inbound, a frame is read when the one before it was delivered, so that a full inbox holds up the sender. What waits
-meanwhile is the muxer's window: 256 KiB to 1 MiB a stream, enforced (see `muxer`). A queue of our own behind it would
-make that bound larger and nothing better. The sender's muxer gives up after five seconds without any progress; then
-it loses the frames under way and begins a new stream.
+Inbound, a frame is read only after the previous one has been delivered, so a full inbox applies backpressure to the
+sender. The only buffer is the muxer's enforced window of 256 KiB to 1 MiB per stream (see `muxer`); another queue would
+only raise that bound. The sender's muxer gives up after five seconds without progress, drops the frames in flight and
+opens a new stream.
 """
 
 from contextlib import suppress
@@ -47,15 +47,15 @@ log = structlog.get_logger(__name__)
 
 FRAMES_PROTOCOL: Final = "/coterie/frames/1"
 JOINED_BYTES_MAX: Final = 60 * 1024
-"""Small frames are written together up to this size: one muxer frame, one Noise record."""
+"""The size up to which small frames are batched, to fit one muxer frame and one Noise record."""
 
 OPENINGS_MAX: Final = 3
-"""Streams that are tried on each connection before the frames count as lost."""
+"""The number of attempts per connection to open a stream before the frames are dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class _FrameStream:
-    """A stream for frames, and its connection."""
+    """An outbound frame stream and its connection."""
 
     link: Link
     stream: "INetStream"
@@ -70,25 +70,25 @@ class Frames:
         connections: Connections,
         deliver: Deliver,
         is_member: "Callable[[PeerId], bool]",
-        tally: Tally,
+        counters: Tally,
     ) -> None:
         self._settings = settings
         self._connections = connections
         self._deliver = deliver
         self._is_member = is_member
-        self._tally = tally
+        self._tally = counters
         self._unwritten = 0
         self.idle = trio.Event()
         self.idle.set()
 
     def post(self, peer: PeerId, data: bytes) -> bool:
-        """Queues one frame; False if the peer is not connected or its queue is full."""
+        """Queue a frame. Return False if the peer is not connected or its queue is full."""
         self._require_size(data)
-        contact = self._connections.contact(peer)
-        if contact is None:
+        session = self._connections.contact(peer)
+        if session is None:
             return False
         try:
-            contact.outbox.send_nowait(data)
+            session.outbox.send_nowait(data)
         except trio.WouldBlock:
             self._tally.dropped["frame queue full"] += 1
             return False
@@ -96,15 +96,15 @@ class Frames:
         return True
 
     async def send(self, peer: PeerId, data: bytes) -> bool:
-        """Queues a frame, and waits `send_timeout_s` at most for room."""
+        """Queue a frame, waiting up to `send_timeout_s` for space in the queue."""
         self._require_size(data)
-        contact = self._connections.contact(peer)
-        if contact is None:
+        session = self._connections.contact(peer)
+        if session is None:
             await trio.lowlevel.checkpoint()
             return False
         try:
             with trio.fail_after(self._settings.send_timeout_s):
-                await contact.outbox.send(data)
+                await session.outbox.send(data)
         except (trio.TooSlowError, trio.ClosedResourceError, trio.BrokenResourceError):
             self._tally.dropped["frame queue full"] += 1
             return False
@@ -112,10 +112,10 @@ class Frames:
         return True
 
     async def send_on_each(self, peer: PeerId, data: bytes) -> None:
-        """Sends one frame on each connection to a peer, by a stream of its own; does nothing where there is but one."""
+        """Send a frame on a new stream on every connection to `peer`. Do nothing if there is only one connection."""
         self._require_size(data)
-        contact = self._connections.contact(peer)
-        links = [] if contact is None else list(contact.links)
+        session = self._connections.contact(peer)
+        links = [] if session is None else list(session.links)
         for link in links if len(links) > 1 else ():
             stream: INetStream | None = None
             try:
@@ -126,70 +126,70 @@ class Frames:
                 log.debug("cannot send a frame on this connection", peer=peer, reason=str(error))
                 await abandon(stream)
 
-    async def write_all(self, contact: Contact) -> None:
-        """The writer of one contact, until the contact is gone."""
-        opened: _FrameStream | None = None
+    async def write_all(self, session: Contact) -> None:
+        """Write the queued frames until the session closes."""
+        current: _FrameStream | None = None
         try:
-            while not contact.gone.is_set():
+            while not session.gone.is_set():
                 try:
-                    first = await contact.queued.receive()
+                    first = await session.queued.receive()
                 except trio.EndOfChannel:
                     return
-                frames = _with_more(first, contact.queued)
+                frames = _with_more(first, session.queued)
                 try:
-                    opened = await self._write(contact, opened, frames)
+                    current = await self._write(session, current, frames)
                 finally:
                     self._count_queued(-len(frames))
         finally:
-            self._count_queued(-contact.queued.statistics().current_buffer_used)
-            contact.queued.close()
-            await abandon(opened.stream if opened else None)
+            self._count_queued(-session.queued.statistics().current_buffer_used)
+            session.queued.close()
+            await abandon(current.stream if current else None)
 
-    async def _write(self, contact: Contact, opened: _FrameStream | None, frames: list[bytes]) -> _FrameStream | None:
-        """Writes frames, and returns the stream for the next ones; None if it broke and the frames are lost."""
+    async def _write(self, session: Contact, current: _FrameStream | None, frames: list[bytes]) -> _FrameStream | None:
+        """Write `frames` and return the stream to reuse, or None if it broke and the frames were lost."""
         try:
-            if opened is not None and (_ended(opened.stream) or _has_better(opened.link, contact)):
-                await self._leave(opened.stream)
-                opened = None
-            opened = opened or await self._open(contact)
-            await write(opened.stream, b"".join(map(encode_frame, frames)), self._settings.write_timeout_s)
+            if current is not None and (_ended(current.stream) or _has_better(current.link, session)):
+                await self._leave(current.stream)
+                current = None
+            current = current or await self._open(session)
+            await write(current.stream, b"".join(map(encode_frame, frames)), self._settings.write_timeout_s)
         except StreamBroken as error:
-            log.debug("frames lost", peer=contact.peer, count=len(frames), reason=str(error))
+            log.debug("frames lost", peer=session.peer, count=len(frames), reason=str(error))
             self._tally.dropped["frame not sent"] += len(frames)
-            await abandon(opened.stream if opened else None)
+            await abandon(current.stream if current else None)
             return None
         self._tally.frames_out += len(frames)
         self._tally.frame_bytes_out += sum(map(len, frames))
-        return opened
+        return current
 
     async def _leave(self, stream: "INetStream") -> None:
-        """Returns when the other side has read all that was written, or lost it."""
+        """Close the stream and wait until the peer has read or lost all of its data."""
         if not _ended(stream):
             await finish(stream)
             with trio.move_on_after(self._settings.write_timeout_s), suppress(Exception):
-                await stream.read(1)  # nothing ever comes on this stream but its end
+                await stream.read(1)  # The peer only ever sends EOF on this stream.
         await abandon(stream)
 
-    async def _open(self, contact: Contact) -> _FrameStream:
-        """Opens a stream on the best live connection. A busy peer is asked again: the first frames say who we are."""
-        for link in contact.best_links() * OPENINGS_MAX:
+    async def _open(self, session: Contact) -> _FrameStream:
+        """Open a stream on the best connection. Retry if the peer is busy, because the first frames identify us."""
+        for link in session.best_links() * OPENINGS_MAX:
             try:
                 stream = await open_stream(link.connection, FRAMES_PROTOCOL, self._settings.stream_open_timeout_s)
                 return _FrameStream(link, stream)
             except StreamBroken as error:
-                log.debug("cannot open a stream", peer=contact.peer, reason=str(error))
-        raise StreamBroken("no connection takes a stream")
+                log.debug("cannot open a stream", peer=session.peer, reason=str(error))
+        raise StreamBroken("cannot open a stream on any connection")
 
-    async def read_all(self, link: Link, contact: Contact, stream: "INetStream") -> None:
-        """The reader of one inbound stream, until it ends."""
+    async def read_all(self, link: Link, session: Contact, stream: "INetStream") -> None:
+        """Read and deliver frames until the stream ends."""
         reader = FrameReader(stream, self._settings.frame_bytes_max, self._settings.write_timeout_s)
         try:
-            await contact.announced.wait()
+            await session.announced.wait()
             while (data := await reader.frame()) is not None:
                 if not self._admissible(link, data):
                     return
                 self._tally.frames_in += 1
-                contact.heard.set()
+                session.heard.set()
                 self._tally.frame_bytes_in += len(data)
                 await self._deliver(FrameReceived(link.peer, data))
             await finish(stream)
@@ -201,7 +201,7 @@ class Frames:
             self._connections.throw_out(link, str(error))
 
     def _admissible(self, link: Link, data: bytes) -> bool:
-        """A stranger may say a few things, such as who invited it; then it must be a member, or go."""
+        """Allow a non-member a few frames, enough to present an invitation, and drop it if it sends more."""
         if self._is_member(link.peer):
             return True
         link.frames += 1
@@ -214,7 +214,7 @@ class Frames:
 
     def _require_size(self, data: bytes) -> None:
         if len(data) > self._settings.frame_bytes_max:
-            raise ValueError(f"a frame of {len(data)} bytes; the limit is {self._settings.frame_bytes_max}")
+            raise ValueError(f"the frame has {len(data)} bytes; the limit is {self._settings.frame_bytes_max}")
 
     def _count_queued(self, change: int) -> None:
         self._unwritten += change
@@ -225,19 +225,18 @@ class Frames:
             self.idle.set()
 
 
-def _has_better(link: Link, contact: Contact) -> bool:
-    """Is there a better connection?"""
-    return any(rank(other) < rank(link) for other in contact.links)
+def _has_better(link: Link, session: Contact) -> bool:
+    return any(rank(other) < rank(link) for other in session.links)
 
 
 def _ended(stream: "INetStream") -> bool:
-    """Has the other side ended it, or the connection under it? Nothing more would arrive, and no error would say so."""
+    """Return whether the peer closed the stream or its connection. Further writes would be lost silently."""
     muxed: Any = cast("NetStream", stream).muxed_stream
     return bool(muxed.closed or muxed.recv_closed)
 
 
 def _with_more(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]") -> list[bytes]:
-    """`first` and the frames that wait behind it, up to one write's worth."""
+    """Return `first` and the frames queued after it, up to `BATCH_BYTES_MAX`."""
     frames, size = [first], len(first)
     while size < JOINED_BYTES_MAX:
         try:

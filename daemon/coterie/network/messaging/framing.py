@@ -1,7 +1,7 @@
-"""Messages on a stream, each with its length before it: four bytes for ours, a varint for the protobufs of libp2p.
+"""Length-prefixed messages on streams: a four-byte prefix for Coterie frames and a varint for libp2p protobufs.
 
-A reset of the muxer looks like an orderly end to the reader, so an end is orderly only between two frames, and a
-protocol that needs to know that all has come says so in a frame.
+A reader cannot distinguish a muxer reset from a clean close. EOF is therefore accepted only between frames, and
+protocols that must detect truncation send an explicit end frame.
 """
 
 from math import inf
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
 WRITE_BYTES: Final = yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE
-"""One frame of the muxer. A connection that takes as much within the timeout of a write is slow, and not dead."""
+"""The payload of one muxer frame. A connection that accepts this much per write timeout is slow but alive."""
 WINDOW_LOOK_S: Final = 0.01
 RESET_TIMEOUT_S: Final = 1.0
 
 MESSAGE_BYTES_MAX: Final = 4096
-"""The limit that the specifications of relay and hole punching set."""
+"""The message size limit of the circuit relay and DCUtR specifications."""
 
 LENGTH_BYTES_MAX: Final = 4
 
@@ -38,38 +38,38 @@ M = TypeVar("M", bound=Message)
 
 
 class StreamBroken(Exception):
-    """The stream ended, was reset or stood still too long: nobody's fault that could be named."""
+    """The stream closed, was reset or stalled. This is not a protocol violation."""
 
 
 class StreamSilent(StreamBroken):
-    """The stream was silent for too long."""
+    """No data arrived within the timeout."""
 
 
 def encode_frame(data: bytes) -> bytes:
-    """`data` with its length before it."""
+    """Prefix `data` with its length."""
     return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
 
 class FrameReader:
-    """Takes frames out of a stream, holding at most one frame and one read."""
+    """Reads frames from a stream, buffering at most one frame plus one read."""
 
     def __init__(self, stream: "INetStream", frame_bytes_max: int, timeout_s: float) -> None:
-        """`timeout_s` bounds each wait for more of a frame that has begun. A slow line may take as long as it needs."""
+        """`timeout_s` limits each read within a frame, not the whole frame, so slow connections still work."""
         self._stream = stream
         self._frame_bytes_max = frame_bytes_max
         self._timeout_s = timeout_s
         self._buffer = bytearray()
 
     async def frame(self, wait_s: float = inf) -> bytes | None:
-        """The next frame, which has to begin within `wait_s`; None at an end between two frames.
+        """Return the next frame, which must start within `wait_s`, or None at EOF between frames.
 
-        Raises StreamBroken, and BadMessage if it is too long.
+        Raise BadMessage if the frame is too long, and StreamBroken if the stream fails.
         """
         if not self._buffer and not await self._more(wait_s):
             return None
         length = await self._length()
         if length > self._frame_bytes_max:
-            raise BadMessage(f"a frame of {length} bytes")
+            raise BadMessage(f"frame too long: {length} bytes")
         return await self._take(length)
 
     async def _length(self) -> int:
@@ -78,53 +78,55 @@ class FrameReader:
     async def _take(self, count: int) -> bytes:
         while len(self._buffer) < count:
             if not await self._more(self._timeout_s):
-                raise StreamBroken("the stream ended inside a frame")
-        taken = bytes(self._buffer[:count])
+                raise StreamBroken("the stream ended in the middle of a frame")
+        result = bytes(self._buffer[:count])
         del self._buffer[:count]
-        return taken
+        return result
 
     async def _more(self, wait_s: float) -> bool:
         try:
             with trio.fail_after(wait_s):
                 data = await self._stream.read(READ_BYTES)
         except trio.TooSlowError:
-            raise StreamSilent(f"nothing came for {wait_s:g} s") from None
+            raise StreamSilent(f"no data received for {wait_s:g} s") from None
         except StreamEOF:
             return False
-        except Exception as error:  # the library raises a dozen unrelated types
+        except Exception as error:  # py-libp2p raises many unrelated types.
             raise StreamBroken(str(error)) from error
         self._buffer += data
         return bool(data)
 
 
 async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
-    """Writes all of `data`, or raises StreamBroken, also when nothing of it went out for `timeout_s`."""
+    """Write all of `data`. Raise StreamBroken on failure, or after `timeout_s` without progress."""
     sent = 0
     try:
         while sent < len(data):
             with trio.fail_after(timeout_s):
-                piece = data[sent : sent + await _room(stream)]
-                await stream.write(piece)
-                sent += len(piece)
+                chunk = data[sent : sent + await _room(stream)]
+                await stream.write(chunk)
+                sent += len(chunk)
     except trio.TooSlowError:
-        raise StreamBroken("the other side does not read") from None
-    except Exception as error:  # as above
+        raise StreamBroken("write timed out: the peer is not reading") from None
+    except Exception as error:  # py-libp2p raises many unrelated types.
         raise StreamBroken(str(error)) from error
 
 
 async def _room(stream: "INetStream") -> int:
-    """Waits until something may be written, and returns how much. The library's own wait for a window ends after five
-    seconds, in which a slow line does not get rid of what it has taken before."""
+    """Wait for the send window to open and return the number of bytes to write.
+
+    py-libp2p's own wait times out after five seconds, which is too short for a slow connection to drain.
+    """
     muxed: Any = cast(Any, stream).muxed_stream
-    while muxed.send_window <= 0 and not muxed.closed:  # noqa: ASYNC110 - the library has no event for it
+    while muxed.send_window <= 0 and not muxed.closed:  # noqa: ASYNC110 - py-libp2p has no event for this
         await trio.sleep(WINDOW_LOOK_S)
     return min(WRITE_BYTES, muxed.send_window) if muxed.send_window > 0 else WRITE_BYTES
 
 
 async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) -> "INetStream":
-    """A new stream on this very connection, with the protocol agreed. Raises StreamBroken.
+    """Open a stream on `connection` and negotiate `protocol`. Raise StreamBroken on failure.
 
-    The host's own `new_stream` dials when no connection stands, with all the faults of its dialling.
+    The host's `new_stream` is avoided because it falls back to py-libp2p's dialer when there is no connection.
     """
     stream: INetStream | None = None
     try:
@@ -135,8 +137,8 @@ async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) ->
             stream.set_protocol(name)
     except trio.TooSlowError:
         await abandon(stream)
-        raise StreamBroken(f"no answer about {protocol}") from None
-    except BaseException as error:  # also when cancelled: the stream is nobody's yet
+        raise StreamBroken(f"timed out negotiating {protocol}") from None
+    except BaseException as error:  # Includes cancellation: the caller does not own the stream yet.
         await abandon(stream)
         if isinstance(error, Exception):
             raise StreamBroken(str(error)) from error
@@ -145,57 +147,57 @@ async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) ->
 
 
 async def abandon(stream: "INetStream | None") -> None:
-    """Resets the stream, also while cancelled; returns within `RESET_TIMEOUT_S`."""
+    """Reset the stream within `RESET_TIMEOUT_S`, even if the task is cancelled."""
     if stream is not None:
         with trio.CancelScope(deadline=trio.current_time() + RESET_TIMEOUT_S, shield=True):
             await stream.reset()
 
 
 async def finish(stream: "INetStream") -> None:
-    """Closes our side of the stream in order; a stream that is broken already is reset."""
+    """Close our side of the stream cleanly, or reset it if it is already broken."""
     try:
         with trio.fail_after(RESET_TIMEOUT_S):
             await stream.close()
-    except Exception:  # noqa: BLE001 - as above; what mattered was acknowledged before
+    except Exception:  # noqa: BLE001 - any important data has already been acknowledged
         await abandon(stream)
 
 
 class MessageReader(FrameReader):
-    """A `FrameReader` for messages: their length is a varint."""
+    """A `FrameReader` for messages with a varint length prefix."""
 
     async def _length(self) -> int:
         length = 0
-        for place in range(LENGTH_BYTES_MAX):
+        for index in range(LENGTH_BYTES_MAX):
             (byte,) = await self._take(1)
-            length |= (byte & 0x7F) << 7 * place
+            length |= (byte & 0x7F) << 7 * index
             if byte < 0x80:
                 return length
-        raise BadMessage("a length without end")
+        raise BadMessage("the length prefix is too long")
 
 
 def encode_message(message: Message) -> bytes:
-    """The message with its length before it."""
+    """Serialize `message` with a varint length prefix."""
     return sized(message.SerializeToString())
 
 
 async def write_message(stream: "INetStream", message: Message, timeout_s: float) -> None:
-    """Raises StreamBroken."""
+    """Write a length-prefixed message. Raise StreamBroken on failure."""
     await write(stream, encode_message(message), timeout_s)
 
 
 async def read_message(stream: "INetStream", kind: type[M], timeout_s: float) -> M:
-    """The next message, and not a byte beyond it. Raises StreamBroken, and BadMessage for what is none."""
+    """Read exactly one message, without reading ahead. Raise StreamBroken, or BadMessage if it is malformed."""
     try:
         with trio.fail_after(timeout_s):
             return _decode(kind, await read_delimited(stream, MESSAGE_BYTES_MAX))
     except trio.TooSlowError:
-        raise StreamBroken("no answer in time") from None
+        raise StreamBroken("timed out waiting for a response") from None
 
 
 async def read_delimited(stream: "INetStream", bytes_max: int) -> bytes:
-    """The next bytes with their length before them, and none beyond. Raises StreamBroken, and BadMessage if too many.
+    """Read one length-prefixed payload, without reading ahead. The caller must apply a timeout.
 
-    Nobody waits for ever but the caller.
+    Raise BadMessage if it exceeds `bytes_max`, and StreamBroken if the stream fails.
     """
     return await _take(stream, await _length(stream, bytes_max))
 
@@ -209,23 +211,23 @@ async def _length(stream: "INetStream", bytes_max: int) -> int:
         if byte < 0x80:
             break
     else:
-        raise BadMessage("a message that is too long")
+        raise BadMessage("message too long")
     if length > bytes_max:
-        raise BadMessage(f"a message of {length} bytes")
+        raise BadMessage(f"message too long: {length} bytes")
     return length
 
 
 async def _take(stream: "INetStream", count: int) -> bytes:
-    taken = bytearray()
-    while len(taken) < count:
+    result = bytearray()
+    while len(result) < count:
         try:
-            data = await stream.read(count - len(taken))
-        except Exception as error:  # the library raises a dozen unrelated types
+            data = await stream.read(count - len(result))
+        except Exception as error:  # py-libp2p raises many unrelated types.
             raise StreamBroken(str(error) or "the stream ended") from error
         if not data:
             raise StreamBroken("the stream ended")
-        taken += data
-    return bytes(taken)
+        result += data
+    return bytes(result)
 
 
 def _decode(kind: type[M], data: bytes) -> M:
@@ -233,5 +235,5 @@ def _decode(kind: type[M], data: bytes) -> M:
     try:
         message.ParseFromString(data)
     except DecodeError as error:
-        raise BadMessage(f"not a {kind.__name__}: {error}") from error
+        raise BadMessage(f"invalid {kind.__name__}: {error}") from error
     return message

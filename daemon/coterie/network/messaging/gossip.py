@@ -1,11 +1,11 @@
-"""Announcements: gossipsub 1.1, signed by their authors, between members alone; each alias has its topic.
+"""Announcements over gossipsub 1.1: signed by their authors, restricted to members, with one topic per alias.
 
-Membership is asked at each message and not at each stream: a newcomer's stream stands already when its `join` is
-accepted, and everything flows from our next announcement on. Strangers are not even told the topic: it is the same for
-all members, so whoever asked around would know who belongs together.
+Membership is checked per message, not per stream, because a joining peer's stream is already open when its `join` is
+accepted. It receives messages from our next announcement onward. Non-members are not sent the topic: all members share
+it, so it would reveal which peers belong to the same coterie.
 
-Two faults of the library are contained here: one message with a malformed key, or a malformed stream, ends the process;
-and when one of two connections to a peer ends, one side may take the other for one that subscribed to nothing.
+This module works around two py-libp2p bugs. A malformed key or stream crashes the process. And when one of two
+connections to a peer closes, one side may discard the other's subscriptions.
 """
 
 import hashlib
@@ -45,12 +45,12 @@ _TOPIC_DOMAIN: Final = b"coterie/topic/1\n"
 
 
 def topic_of(alias: str) -> str:
-    """The topic of a coterie under one of its names: a hash, which tells a stranger nothing."""
+    """Return the topic for a coterie alias. It is a hash, so it reveals nothing to non-members."""
     return hashlib.sha256(_TOPIC_DOMAIN + alias.encode()).hexdigest()
 
 
 class Gossip:
-    """The topics of one coterie: `broadcast` queues, `publish_all` and `receive_all` are its two tasks."""
+    """The gossip topics of one coterie. `broadcast` queues messages; `publish_all` and `receive_all` run as tasks."""
 
     def __init__(
         self,
@@ -58,16 +58,16 @@ class Gossip:
         aliases: OwnAliases,
         host: BasicHost,
         is_member: Callable[[PeerId], bool],
-        tally: Tally,
+        counters: Tally,
     ) -> None:
         self._settings = settings
         self._is_member = is_member
-        self._tally = tally
+        self._tally = counters
         self._aliases = aliases
         self._topics = set[str]()
-        """The topics that we have joined."""
+        """The subscribed topics."""
         self._unread: list[ISubscriptionAPI] = []
-        """Subscriptions that nobody reads yet."""
+        """Subscriptions that have no reader task yet."""
         self._own = PeerId(host.get_id().to_base58())
         self._authors = Rates(settings.announcements_per_s_max)
         self._neighbours = Rates(settings.forwarded_per_s_max)
@@ -75,9 +75,9 @@ class Gossip:
         self._queued = trio.Event()
         self._host = host
         self._ungreeted: set[ID] = set()
-        """Peers that came as strangers and were not told of our topic."""
+        """Peers that connected as non-members and have not been sent our subscriptions."""
         self._is_everywhere = False
-        """Does everybody have the message that is being passed on?"""
+        """Whether all peers already have the message that is being forwarded."""
         self.idle = trio.Event()
         self.idle.set()
         self.router = make_router()
@@ -85,9 +85,9 @@ class Gossip:
         self._guard()
 
     def broadcast(self, data: bytes) -> None:
-        """Queues an announcement; when too many wait, the oldest is dropped and counted."""
+        """Queue an announcement. If the queue is full, drop and count the oldest one."""
         if len(data) > self._settings.gossip_bytes_max:
-            raise ValueError(f"an announcement of {len(data)} bytes; the limit is {self._settings.gossip_bytes_max}")
+            raise ValueError(f"the announcement has {len(data)} bytes; the limit is {self._settings.gossip_bytes_max}")
         if len(self._queue) >= self._settings.gossip_queued_max:
             self._queue.popleft()
             self._tally.dropped["announcement queue full"] += 1
@@ -97,30 +97,30 @@ class Gossip:
             self.idle = trio.Event()
 
     def spoken(self) -> list[str]:
-        """The topics on which we announce ourselves."""
+        """Return the topics on which this peer publishes."""
         return [topic_of(alias) for alias in self._aliases.now.spoken]
 
     async def subscribe(self) -> None:
-        """Joins the first topics; the services must be running."""
+        """Subscribe to the initial topics. The pubsub services must be running."""
         with trio.fail_after(self._settings.stream_open_timeout_s):
             await self.pubsub.wait_until_ready()
             await self._follow_aliases()
 
     async def _follow_aliases(self) -> None:
-        """Joins the topics under which we listen now, and leaves all others."""
-        wanted = [topic_of(alias) for alias in self._aliases.now.heard]
-        for topic in wanted:
+        """Subscribe to the topics of the current aliases and unsubscribe from all others."""
+        topics = [topic_of(alias) for alias in self._aliases.now.heard]
+        for topic in topics:
             if topic not in self._topics:
                 self.pubsub.set_topic_validator(topic, self._validate, is_async_validator=False)
                 self._topics.add(topic)
                 self._unread.append(await self.pubsub.subscribe(topic))
-        for topic in self._topics.difference(wanted):
+        for topic in self._topics.difference(topics):
             self._topics.remove(topic)
             await self.pubsub.unsubscribe(topic)
             self.pubsub.remove_topic_validator(topic)
 
     async def publish_all(self) -> None:
-        """Publishes what is queued, one at a time, for ever."""
+        """Publish queued announcements, one at a time, until cancelled."""
         while True:
             await self._queued.wait()
             self._queued = trio.Event()
@@ -133,7 +133,7 @@ class Gossip:
             self.idle.set()
 
     async def _greet_newcomers(self) -> None:
-        """Strangers that have become members are told of our topic."""
+        """Send our subscriptions to connected peers that have since become members."""
         for peer in list(self._ungreeted):
             if not self._host.get_network().get_connections(peer):
                 self._ungreeted.discard(peer)
@@ -143,7 +143,7 @@ class Gossip:
                     await self._contained(cast(Any, self.pubsub)._handle_new_peer, peer)
 
     async def receive_all(self, deliver: Deliver) -> None:
-        """Delivers what others announce, for ever, and follows our aliases from topic to topic."""
+        """Deliver other peers' announcements until cancelled, resubscribing when the aliases change."""
         async with trio.open_nursery() as nursery:
             while True:
                 changed = self._aliases.changed
@@ -153,7 +153,7 @@ class Gossip:
                 await changed.wait()
 
     async def _receive(self, subscription: "ISubscriptionAPI", deliver: Deliver) -> None:
-        """Delivers the messages of a topic until we leave it."""
+        """Deliver the messages of a topic until it is unsubscribed."""
         with suppress(trio.EndOfChannel):
             while True:
                 message: Message = await subscription.get()
@@ -162,20 +162,20 @@ class Gossip:
                     self._tally.gossip_in += 1
                     await deliver(GossipReceived(author, message.data))
 
-    def _objection(self, neighbour: PeerId, message: "Message") -> str:
-        """The reason for which a message is dropped before its signature is checked; empty if there is none."""
+    def _objection(self, sender_id: PeerId, message: "Message") -> str:
+        """Return the reason to drop a message before verifying its signature, or an empty string."""
         if len(message.data) > self._settings.gossip_bytes_max:
             return "announcement too long"
         if len(message.topicIDs) != 1 or message.topicIDs[0] not in self._topics:
             return "announcement on another topic"
-        if not self._is_member(neighbour) or not self._is_member(peer_of(message.from_id)):
+        if not self._is_member(sender_id) or not self._is_member(peer_of(message.from_id)):
             return "announcement by a stranger"
-        if not self._neighbours.allow(neighbour, trio.current_time()):
+        if not self._neighbours.allow(sender_id, trio.current_time()):
             return "too many announcements"
         return ""
 
     def _validate(self, _: ID, message: "Message") -> bool:
-        """After the signature was verified, and once for each message: the author's own budget."""
+        """Apply the per-author rate limit. Called once per message, after signature verification."""
         author = peer_of(message.from_id)
         if author == self._own or self._authors.allow(author, trio.current_time()):
             return True
@@ -183,7 +183,7 @@ class Gossip:
         return False
 
     def _guard(self) -> None:
-        """Puts our checks before the library's, and its exceptions behind ours."""
+        """Patch py-libp2p to run our checks first and to catch its exceptions."""
         self._guard_greetings()
         self._guard_messages()
         router = cast(Any, self.router)
@@ -195,39 +195,43 @@ class Gossip:
             setattr(router, name, self._containing(getattr(router, name)))
 
     def _guard_greetings(self) -> None:
-        """Tells our topic to members alone, and forgets the subscriptions of a peer when its last connection ends."""
+        """Send subscriptions only to members, and keep a peer's subscriptions until its last connection closes."""
         pubsub, router = cast(Any, self.pubsub), cast(Any, self.router)
-        greet, graft, forget = pubsub._handle_new_peer, router.on_peer_subscribed, pubsub._forget_all_subscriptions
+        send_subscriptions, graft, clear_subscriptions = (
+            pubsub._handle_new_peer,
+            router.on_peer_subscribed,
+            pubsub._forget_all_subscriptions,
+        )
 
-        async def greet_member(peer: ID) -> None:
-            """Strangers are not told our topic, by which they could tell who belongs together."""
+        async def send_to_member(peer: ID) -> None:
+            """Withhold the topic from non-members, because it reveals which peers belong together."""
             if self._is_member(peer_of(peer.to_bytes())):
-                await greet(peer)
+                await send_subscriptions(peer)
             elif peer not in pubsub.peers:
                 self._ungreeted.add(peer)
 
-        async def greet_subscriber(peer: ID, topic: str) -> None:
-            """Greets a subscriber. One that knows where we speak is a newcomer, which will be a member in a moment."""
-            await (greet if topic in self.spoken() else greet_member)(peer)
+        async def on_subscribed(peer: ID, topic: str) -> None:
+            """Handle a subscriber. A peer that knows a publish topic is joining and is about to become a member."""
+            await (send_subscriptions if topic in self.spoken() else send_to_member)(peer)
             await graft(peer, topic)
 
-        def forget_who_left(peer: ID) -> None:
-            """A stream that ended with one of several connections is opened anew, and nobody subscribes twice."""
+        def clear_if_disconnected(peer: ID) -> None:
+            """Keep the subscriptions while another connection exists, because the peer will not send them again."""
             if not pubsub._peer_is_connected(peer):
-                forget(peer)
+                clear_subscriptions(peer)
 
-        pubsub._handle_new_peer, router.on_peer_subscribed = greet_member, greet_subscriber
-        pubsub._forget_all_subscriptions = forget_who_left
+        pubsub._handle_new_peer, router.on_peer_subscribed = send_to_member, on_subscribed
+        pubsub._forget_all_subscriptions = clear_if_disconnected
 
     def _guard_messages(self) -> None:
-        """Takes messages from members alone, and sends them to members alone."""
+        """Accept messages only from members and send them only to members."""
         pubsub, router = cast(Any, self.pubsub), cast(Any, self.router)
         push, write, handle_rpc = pubsub.push_msg, pubsub.write_msg, router.handle_rpc
 
         async def push_msg(forwarder: ID, message: "Message") -> None:
-            neighbour = peer_of(forwarder.to_bytes())
-            if neighbour != self._own and (objection := self._objection(neighbour, message)):
-                self._tally.dropped[objection] += 1
+            sender_id = peer_of(forwarder.to_bytes())
+            if sender_id != self._own and (reason := self._objection(sender_id, message)):
+                self._tally.dropped[reason] += 1
                 return
             await self._contained(push, forwarder, message)
 
@@ -243,65 +247,67 @@ class Gossip:
         pubsub.push_msg, pubsub.write_msg, router.handle_rpc = push_msg, write_msg, handle_rpc_of_member
 
     async def _send_recent(self, peer: ID, topic: str) -> None:
-        """Tells a new subscriber what we announced a moment ago.
+        """Send our own recent announcements to a new subscriber.
 
-        The library would add what all others did, who do the same: of thirty peers that meet, each would hear
-        everything thirty times.
+        py-libp2p would include other authors' messages, so with 30 peers each message would arrive 30 times.
         """
-        recent, pubsub = cast(Any, self.router).mcache, cast(Any, self.pubsub)
-        messages = [recent.get(key) for key in recent.window(topic)]
-        own = [message for message in messages if message and peer_of(message.from_id) == self._own]
-        if own and (stream := pubsub.peers.get(peer)):
+        cache, pubsub = cast(Any, self.router).mcache, cast(Any, self.pubsub)
+        messages = [cache.get(key) for key in cache.window(topic)]
+        local_messages = [message for message in messages if message and peer_of(message.from_id) == self._own]
+        if local_messages and (stream := pubsub.peers.get(peer)):
             signed_addresses, _ = cast(Any, gossipsub_module).env_to_send_in_RPC(self._host)
-            await pubsub.write_msg(stream, RPC(publish=own, senderRecord=signed_addresses))
+            await pubsub.write_msg(stream, RPC(publish=local_messages, senderRecord=signed_addresses))
 
     def _noting_spread(self, publish: Callable[..., Any]) -> Callable[..., Any]:
-        async def published(forwarder: ID, message: "Message") -> None:
-            self._is_everywhere = self._was_told_to_all(message)  # for `chosen` below, which runs before any wait
+        async def publish_and_track(forwarder: ID, message: "Message") -> None:
+            self._is_everywhere = self._was_told_to_all(message)  # Read by `select_peers` before any await.
             await publish(forwarder, message)
 
-        return published
+        return publish_and_track
 
     def _was_told_to_all(self, message: "Message") -> bool:
-        """Has everybody around us got a sign of life from its author? So it is if we have the same neighbours, as in a
-        full mesh. Events and renewed leases are passed on all the same: a connection may have ended unnoticed."""
+        """Return whether `message` is a heartbeat that its author has sent directly to all of our peers.
+
+        This holds if both peers have the same connected members, as in a full mesh. Events and lease renewals are
+        always forwarded, because a connection may have failed undetected.
+        """
         try:
             announcement = decode_announcement_untrusted(message.data)
         except BadMessage:
-            return False  # a later release may know it
+            return False  # It may be from a newer release.
         if announcement.events or announcement.claims or not announcement.company:
             return False
-        around = {self._own, *(peer_of(peer.to_bytes()) for peer in self._host.get_connected_peers())}
-        members = [peer for peer in around if self._is_member(peer)]
+        connected = {self._own, *(peer_of(peer.to_bytes()) for peer in self._host.get_connected_peers())}
+        members = [peer for peer in connected if self._is_member(peer)]
         return len(members) <= FLOODED_MAX and announcement.company == company_of(members)
 
-    def _with_flood(self, choose: Callable[..., Iterable[ID]]) -> Callable[..., Iterable[ID]]:
-        """Our own announcements go to every subscriber and not to the mesh alone, as gossipsub 1.1 advises.
+    def _with_flood(self, select_mesh_peers: Callable[..., Iterable[ID]]) -> Callable[..., Iterable[ID]]:
+        """Send our own announcements to all subscribers, not only the mesh (gossipsub 1.1 flood publishing).
 
-        One hop less, and nothing is lost on a peer that has subscribed and is not yet grafted. What all others have
-        from its author we need not pass on: else each peer would get each message seven times.
+        This saves a hop and reaches peers that have subscribed but are not grafted yet. Messages that all peers have
+        received from the author are not forwarded; otherwise each peer would receive seven copies.
         """
 
-        def chosen(topics: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes | None = None) -> set[ID]:
+        def select_peers(topics: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes | None = None) -> set[ID]:
             topics = tuple(topics)
-            peers = set(choose(topics, msg_forwarder=msg_forwarder, origin=origin, msg_id=msg_id))
+            peers = set(select_mesh_peers(topics, msg_forwarder=msg_forwarder, origin=origin, msg_id=msg_id))
             if peer_of(msg_forwarder.to_bytes()) == self._own:
                 for topic in topics:
                     peers.update(islice(self.pubsub.peer_topics.get(topic, ()), FLOODED_MAX))
                 return peers
             return set() if self._is_everywhere else peers
 
-        return chosen
+        return select_peers
 
     def _containing(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        async def contained(*arguments: object) -> None:
+        async def guarded(*arguments: object) -> None:
             await self._contained(function, *arguments)
 
-        return contained
+        return guarded
 
     async def _contained(self, function: Callable[..., Any], *arguments: object) -> None:
         try:
             await function(*arguments)
-        except Exception as error:  # noqa: BLE001 - a message can make the library raise anything
+        except Exception as error:  # noqa: BLE001 - a message can make py-libp2p raise any exception
             log.debug("announcement handler failed", reason=repr(error))
             self._tally.dropped["broken announcement"] += 1

@@ -1,7 +1,8 @@
-"""Makes gossipsub of py-libp2p with settings that fit, and repairs what would lose messages.
+"""Configures py-libp2p's gossipsub and overrides the defaults that lose messages.
 
-By default a heartbeat comes every 120 s (adaptive: 30 s), and more than 10 messages a second or 32 queued are lost.
-After a restart sequence numbers begin at the wall clock's second, so that others take new messages for old ones.
+By default, the heartbeat interval is 120 s (30 s if adaptive), and messages beyond 10 per second or 32 in the queue are
+dropped. After a restart, sequence numbers start at the current Unix second, so peers mistake new messages for
+duplicates.
 """
 
 import time
@@ -29,16 +30,16 @@ SUBSCRIPTION_QUEUED_MAX: Final = 4096
 PEER_QUEUED_MAX: Final = 256
 RPC_BYTES_MAX: Final = 256 * 1024
 TOPICS_OF_PEER_MAX: Final = 8
-"""Topics to which a peer may subscribe; some of them it may know before we do."""
+"""The subscription limit per peer. A peer may learn of new topics before this one does."""
 GOSSIP_BEATS: Final = 3
-"""The heartbeats between two lists of the latest messages, by which neighbours find those that they missed."""
+"""The number of heartbeats between IHAVE messages, from which peers detect the messages they missed."""
 _PROTOCOLS: Final = ("/meshsub/1.1.0", "/meshsub/1.0.0")
 
 
-def now_and_then(find: Callable[[], Any]) -> Callable[[], Any]:
-    """Tells neighbours which messages there are once for each message, and not three times."""
+def now_and_then(emit_gossip: Callable[[], Any]) -> Callable[[], Any]:
+    """Wrap the gossip heartbeat so that each message is advertised once instead of three times."""
     beats = cycle((True, *[False] * (GOSSIP_BEATS - 1)))
-    return lambda: find() if next(beats) else {}
+    return lambda: emit_gossip() if next(beats) else {}
 
 
 @lru_cache(maxsize=1024)
@@ -55,7 +56,7 @@ def make_router() -> GossipSub:
         heartbeat_interval=1,
         gossip_window=GOSSIP_BEATS,
         adaptive_gossip_enabled=False,
-        spam_protection_enabled=False,  # it counts our own messages too, and drops after delivery; see `Rates`
+        spam_protection_enabled=False,  # It counts our own messages and drops after delivery; see `RateLimiter`.
     )
 
 
@@ -71,23 +72,24 @@ def make_pubsub(host: BasicHost, router: GossipSub) -> Pubsub:
         max_subscriptions_per_rpc=16,
         max_inbound_rpc_size=RPC_BYTES_MAX,
     )
-    pubsub.counter = time.time_ns()  # in the future of all that this peer has used before
+    pubsub.counter = time.time_ns()  # Higher than any sequence number used before a restart.
     return pubsub
 
 
 def _spare_signed_addresses() -> None:
-    """The library sends its signed addresses with every message and verifies those of others: most of the cost.
+    """Stop signing and verifying a peer record for every message, which dominates py-libp2p's cost.
 
-    We dial only what the core says, so ours are made once, for peers that insist on them, and theirs are passed over.
+    Our record is created once, for peers that require it. Received records are ignored, because dial addresses come
+    from the core.
     """
     records: WeakKeyDictionary[IHost, tuple[bytes, bool]] = WeakKeyDictionary()
 
-    def record_made_once(host: "IHost") -> tuple[bytes, bool]:
+    def get_cached_record(host: "IHost") -> tuple[bytes, bool]:
         return records.get(host) or records.setdefault(host, env_to_send_in_RPC(host))
 
-    def nothing_consumed(*_: object) -> bool:
+    def ignore_record(*_: object) -> bool:
         return True
 
-    cast(Any, pubsub_module).maybe_consume_signed_record = nothing_consumed
+    cast(Any, pubsub_module).maybe_consume_signed_record = ignore_record
     for module in (pubsub_module, gossipsub_module):
-        cast(Any, module).env_to_send_in_RPC = record_made_once
+        cast(Any, module).env_to_send_in_RPC = get_cached_record

@@ -1,7 +1,7 @@
-"""Proposing protocols in one round trip: https://github.com/multiformats/multistream-select
+"""Protocol negotiation in one round trip: https://github.com/multiformats/multistream-select
 
-The greeting says nothing that the other side could object to. So the first proposal goes right behind it, as with
-go-libp2p; the library waits for the answer to each, four times for a connection and twice for every stream.
+The header cannot be rejected, so the first proposal is sent with it, as in go-libp2p. py-libp2p waits for a response to
+each, which takes four round trips per connection and two per stream.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ NOT_KNOWN: Final = "na"
 
 
 class Proposer(MultiselectClient):
-    """Replaces the library's client."""
+    """A replacement for py-libp2p's client that pipelines the first proposal."""
 
     async def select_one_of(
         self,
@@ -34,7 +34,7 @@ class Proposer(MultiselectClient):
         communicator: "IMultiselectCommunicator",
         negotiate_timeout: float = DEFAULT_NEGOTIATE_TIMEOUT,
     ) -> "TProtocol":
-        """The first of `protocols` that the other side speaks. Raises MultiselectClientError."""
+        """Return the first of `protocols` that the peer supports. Raise MultiselectClientError on failure."""
         try:
             with trio.fail_after(negotiate_timeout):
                 if await _greet(communicator, protocols[0]):
@@ -47,21 +47,21 @@ class Proposer(MultiselectClient):
         except (MultiselectCommunicatorError, UnicodeDecodeError) as error:
             raise MultiselectClientError(str(error)) from error
         except trio.TooSlowError:
-            raise MultiselectClientError(f"no answer within {negotiate_timeout:g} s") from None
+            raise MultiselectClientError(f"no response within {negotiate_timeout:g} s") from None
         raise MultiselectClientError(f"no protocol in common: {', '.join(map(str, protocols))}")
 
 
 async def _greet(communicator: "IMultiselectCommunicator", first: "TProtocol") -> bool:
-    """Greets and proposes `first`; does the other side speak it?"""
+    """Send the header and propose `first`. Return whether the peer accepts it."""
     assert isinstance(communicator, MultiselectCommunicator)
-    both = b"".join(encode_delim(line.encode()) for line in (GREETING, str(first)))
+    payload = b"".join(encode_delim(line.encode()) for line in (GREETING, str(first)))
     try:
-        await communicator.read_writer.write(both)
-    except Exception as error:  # the library raises a dozen unrelated types
-        raise MultiselectCommunicatorError("the connection ended") from error
-    if (greeting := await communicator.read()) != GREETING:
-        raise MultiselectClientError(f"not a greeting: {greeting!r}")
-    answer = await communicator.read()
-    if answer not in (str(first), NOT_KNOWN):
-        raise MultiselectClientError(f"{answer!r} is no answer to {first}")
-    return answer == str(first)
+        await communicator.read_writer.write(payload)
+    except Exception as error:  # py-libp2p raises many unrelated types.
+        raise MultiselectCommunicatorError("the connection closed") from error
+    if (header := await communicator.read()) != GREETING:
+        raise MultiselectClientError(f"invalid multistream header: {header!r}")
+    response = await communicator.read()
+    if response not in (str(first), NOT_KNOWN):
+        raise MultiselectClientError(f"unexpected response {response!r} to the proposal {first}")
+    return response == str(first)

@@ -1,1 +1,1 @@
-"""Lets peers outside reach this one: finds its public addresses, and has gateways forward its port."""
+"""NAT traversal: public address discovery, reachability checks and port mapping."""

@@ -1,9 +1,9 @@
-"""Asks others to dial us back, does it for members, and concludes whether we can be reached: `/libp2p/autonat/1.0.0`.
+"""The AutoNAT client and server (`/libp2p/autonat/1.0.0`), which test reachability by dialing back.
 
 https://github.com/libp2p/specs/blob/master/autonat/autonat-v1.md
 
-The library's own server answers "OK" without dialling. Ours dials, and nobody but the asker: it takes addresses of the
-host alone from which the asker came, or anyone could have us knock at doors of his choice.
+py-libp2p's server responds "OK" without dialing. This server dials back, but only to the IP address that the request
+came from. Otherwise a peer could make it dial arbitrary hosts.
 """
 
 from collections.abc import Iterable, Sequence
@@ -32,21 +32,21 @@ log = structlog.get_logger(__name__)
 AUTONAT_PROTOCOL: Final = "/libp2p/autonat/1.0.0"
 ADDRESSES_MAX: Final = 8
 DIAL_BACKS_MAX: Final = 4
-"""The dials that are made at once for others, whoever asks."""
+"""The maximum number of concurrent dial-backs for all peers together."""
 DIAL_BACKS_PER_S: Final = 0.5
-"""The dials that are made for one member."""
+"""The dial-back rate limit per member."""
 DIAL_BACK_S_MAX: Final = 5.0
 ANSWER_S_MAX: Final = 20.0
-"""A server may try several addresses, each until its own timeout."""
+"""The response timeout. A server may try several addresses, each with its own timeout."""
 
 OPINION_S_MAX: Final = 3600.0
 ANSWERS_MAX: Final = 16
 STRANGERS_MIN: Final = 3
-"""The number of strangers that have to agree. One member is enough: it has no reason to lie."""
+"""The number of results needed if none comes from a member. One member suffices, because members are trusted."""
 
 
 class AutoNat:
-    """Speaks both sides of the protocol: asks others to dial us, and dials others that ask."""
+    """Requests dial-backs from other peers and serves dial-back requests from members."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -55,48 +55,52 @@ class AutoNat:
         node.answer(AUTONAT_PROTOCOL, self._answer, "broken autonat message")
 
     async def ask(self, link: Link, addresses: Sequence[str]) -> str | None:
-        """The address at which the peer could dial us; empty if it could not; None if it does not say."""
+        """Return the address at which the peer reached us, an empty string if it could not, or None without a
+        result.
+        """
         stream: INetStream | None = None
-        own = ID.from_base58(self._node.own).to_bytes()
-        info = Message.PeerInfo(id=own, addrs=[Multiaddr(text).to_bytes() for text in addresses[:ADDRESSES_MAX]])
+        local_id = ID.from_base58(self._node.own).to_bytes()
+        info = Message.PeerInfo(id=local_id, addrs=[Multiaddr(text).to_bytes() for text in addresses[:ADDRESSES_MAX]])
         try:
             stream = await open_stream(link.connection, AUTONAT_PROTOCOL, ANSWER_S_MAX)
             await write_message(stream, Message(type=Message.DIAL, dial=Message.Dial(peer=info)), ANSWER_S_MAX)
-            answer = (await read_message(stream, Message, ANSWER_S_MAX)).dialResponse
+            result = (await read_message(stream, Message, ANSWER_S_MAX)).dialResponse
             await finish(stream)
         except (StreamBroken, BadMessage) as error:
             log.debug("dial-back request failed", peer=link.peer, reason=str(error))
             await abandon(stream)
             return None
-        match answer.status:
+        match result.status:
             case Message.OK:
-                return next(iter(texts_untrusted((answer.addr,), 1)), None)
+                return next(iter(texts_untrusted((result.addr,), 1)), None)
             case Message.E_DIAL_ERROR:
                 return ""
             case _:
-                log.debug("dial-back failed", peer=link.peer, reason=answer.statusText)
+                log.debug("dial-back failed", peer=link.peer, reason=result.statusText)
                 return None
 
     async def _answer(self, link: Link, stream: "INetStream") -> None:
-        asked = await read_message(stream, Message, ANSWER_S_MAX)
-        response = await self._respond(link, asked.dial.peer.addrs)
+        request = await read_message(stream, Message, ANSWER_S_MAX)
+        response = await self._respond(link, request.dial.peer.addrs)
         await write_message(stream, Message(type=Message.DIAL_RESPONSE, dialResponse=response), ANSWER_S_MAX)
         await finish(stream)
 
-    async def _respond(self, link: Link, told: Iterable[bytes]) -> Message.DialResponse:
-        addresses = self._addresses_of(link, told)
+    async def _respond(self, link: Link, raw_addresses: Iterable[bytes]) -> Message.DialResponse:
+        addresses = self._addresses_of(link, raw_addresses)
         if not addresses:
-            return Message.DialResponse(status=Message.E_DIAL_REFUSED, statusText="none of these is your own address")
+            return Message.DialResponse(
+                status=Message.E_DIAL_REFUSED, statusText="no address matches the requester's IP address"
+            )
         if not self._may_ask(link.peer):
-            return Message.DialResponse(status=Message.E_DIAL_REFUSED, statusText="not for you, or not now")
+            return Message.DialResponse(status=Message.E_DIAL_REFUSED, statusText="not authorized or rate limited")
         async with self._dialling:
             reached = await self._reached(link.peer, addresses)
         if reached is None:
-            return Message.DialResponse(status=Message.E_DIAL_ERROR, statusText="you do not answer there")
+            return Message.DialResponse(status=Message.E_DIAL_ERROR, statusText="dial failed")
         return Message.DialResponse(status=Message.OK, addr=reached.to_bytes())
 
     async def _reached(self, peer: PeerId, addresses: Iterable[Multiaddr]) -> Multiaddr | None:
-        """Tries all at once, or the asker would not wait for us; the first that answers is enough."""
+        """Dial all addresses concurrently, to respond before the requester times out. Return the first that works."""
         reached: list[Multiaddr] = []
 
         async def attempt(address: Multiaddr, done: trio.CancelScope) -> None:
@@ -109,10 +113,10 @@ class AutoNat:
                 nursery.start_soon(attempt, address, nursery.cancel_scope)
         return next(iter(reached), None)
 
-    def _addresses_of(self, link: Link, told: Iterable[bytes]) -> list[Multiaddr]:
-        """The addresses on the host from which the peer came; none if a relay is between us."""
-        readable = (dialable_untrusted(text, link.peer) for text in texts_untrusted(told, ADDRESSES_MAX))
-        return [each for each in readable if each and parts_of(str(each))[1] == link.host]
+    def _addresses_of(self, link: Link, raw_addresses: Iterable[bytes]) -> list[Multiaddr]:
+        """Return the addresses that match the connection's remote IP address. A relayed connection has none."""
+        parsed = (dialable_untrusted(text, link.peer) for text in texts_untrusted(raw_addresses, ADDRESSES_MAX))
+        return [address for address in parsed if address and parts_of(str(address))[1] == link.host]
 
     def _may_ask(self, peer: PeerId) -> bool:
         if not self._node.is_member(peer) or self._dialling.available_tokens < 1:
@@ -120,9 +124,9 @@ class AutoNat:
         return self._rates.allow(peer, trio.current_time())
 
     async def _reaches(self, address: Multiaddr, peer: PeerId) -> bool:
-        """Does the peer itself answer there? Shakes hands and leaves, so that no connection comes of it.
+        """Return whether a security handshake with `peer` succeeds at `address`. The connection is then closed.
 
-        From a port of its own: to one that the peer has spoken with its gateway might let us through.
+        Dial from an ephemeral port, because the peer's NAT may already admit traffic from the listening port.
         """
         swarm, raw = cast(Any, self._node.swarm), None
         try:
@@ -130,7 +134,7 @@ class AutoNat:
                 raw = await swarm.transport_manager.transport_for_dialing(address).dial(address)
                 await swarm.upgrader.upgrade_security(raw, True, ID.from_base58(peer))
             return True
-        except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("cannot dial back", peer=peer, address=str(address), reason=str(error))
             return False
         finally:
@@ -147,7 +151,7 @@ class _Answer:
 
 
 class DialledBack:
-    """The last answer of each peer that we asked. Times are seconds of any steady clock."""
+    """The latest dial-back result from each peer. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._answers: dict[PeerId, _Answer] = {}
@@ -156,25 +160,27 @@ class DialledBack:
         return len(self._answers)
 
     def note(self, peer: PeerId, reached: str, from_member: bool, now: float) -> None:
-        """`peer` could dial us at the address `reached`; empty if it could not."""
+        """Record that `peer` reached us at the address `reached`, or failed if it is empty."""
         self._answers.pop(peer, None)
         self._answers[peer] = _Answer(reached, from_member, now)
-        self._answers = {peer: it for peer, it in self._answers.items() if now - it.at < OPINION_S_MAX}
+        self._answers = {peer: entry for peer, entry in self._answers.items() if now - entry.at < OPINION_S_MAX}
         while len(self._answers) > ANSWERS_MAX:
             del self._answers[next(iter(self._answers))]
 
     def forget(self) -> None:
-        """Our own addresses have changed: the answers are about others."""
+        """Discard all results after the local addresses change."""
         self._answers.clear()
 
     def where(self) -> tuple[str, ...]:
-        """The addresses at which members got through."""
-        return tuple(dict.fromkeys(it.reached for it in self._answers.values() if it.reached and it.from_member))
+        """Return the addresses at which members reached us."""
+        return tuple(
+            dict.fromkeys(entry.reached for entry in self._answers.values() if entry.reached and entry.from_member)
+        )
 
     def reachable(self) -> Reachable:
-        """The answer of the majority. A failure may be the asker's own trouble, so a tie is a yes."""
-        answers = self._answers.values()
-        if not any(answer.from_member for answer in answers) and len(answers) < STRANGERS_MIN:
+        """Return the majority result. A tie counts as reachable, because a failure may be on the dialer's side."""
+        results = self._answers.values()
+        if not any(result.from_member for result in results) and len(results) < STRANGERS_MIN:
             return "unknown"
-        reached = sum(bool(answer.reached) for answer in answers)
-        return "yes" if 2 * reached >= len(answers) else "no"
+        reached = sum(bool(result.reached) for result in results)
+        return "yes" if 2 * reached >= len(results) else "no"

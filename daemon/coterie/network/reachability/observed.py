@@ -1,10 +1,10 @@
-"""Collects the addresses from which others see our connections come, and judges the gateway between us by them.
+"""Collects the addresses at which other peers observe this one, and infers the NAT type from them.
 
-All sightings are of connections that we began from the port on which we listen. A gateway that shows that port to
-everybody as one and the same port of its own has "endpoint-independent mapping" (RFC 4787, section 4.1), here `cone`;
-one that shows everybody another port is `symmetric`, and nobody but the one who was shown it can use it.
+Only connections dialed from the listening port are used. A NAT that maps that port to the same external port for every
+destination has endpoint-independent mapping (RFC 4787, section 4.1), reported as `cone`. A NAT that uses a different
+port for each destination is `symmetric`, and only that destination can use the port.
 
-`AddressObservers` asks by identify. The library asks each peer once, and never again where no answer came in time.
+`AddressObservers` queries peers through identify. py-libp2p queries each peer only once, even after a timeout.
 """
 
 from collections import Counter, defaultdict
@@ -34,31 +34,31 @@ log = structlog.get_logger(__name__)
 SIGHTING_S_MAX: Final = 3600.0
 SIGHTINGS_MAX: Final = 64
 OBSERVERS_MIN: Final = 2
-"""The number of observers that must agree before we pass it on: one could be wrong, or mean ill."""
+"""The number of observers that must agree before an address is advertised. One could be wrong or malicious."""
 
 ANSWER_S_MAX: Final = 10.0
 QUESTIONS_MAX: Final = 3
-"""The questions on one connection."""
+"""The maximum number of queries per connection."""
 RETRY_S: Final = 5.0
 WAITING_MAX: Final = 64
-"""New connections that may wait; one that does not fit is not asked, since so many others are."""
+"""The queue size for new connections. Connections that do not fit are not queried."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Endpoint:
-    """An end of a TCP connection."""
+    """The host and port of one end of a TCP connection."""
 
     host: str
     port: int
 
     @property
     def multiaddr(self) -> str:
-        """The multiaddr at which others dial it."""
+        """The endpoint as a multiaddr."""
         return f"/ip{ip_address(self.host).version}/{self.host}/tcp/{self.port}"
 
 
 def endpoint_untrusted(address: str) -> Endpoint | None:
-    """The endpoint that a multiaddr spells; None for a name, another transport, or a relay."""
+    """Parse a plain TCP multiaddr. Return None for DNS names, other transports and relayed addresses."""
     ip, parts = ip_of(address), parts_of(address)
     if ip is None or len(parts) != 4 or parts[2] != "tcp" or parts[3] == "0":
         return None
@@ -73,64 +73,67 @@ class _Sighting:
 
 
 class Observations:
-    """The last reports of observers. Times are seconds of any steady clock."""
+    """The latest observation from each peer. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._sightings: dict[PeerId, _Sighting] = {}
 
     def note(self, observer: PeerId, observer_host: str, endpoint: Endpoint, now: float) -> None:
-        """`observer` sees us at `endpoint`."""
+        """Record that `observer` sees this peer at `endpoint`."""
         self._sightings.pop(observer, None)
         self._sightings[observer] = _Sighting(_network(observer_host), endpoint, now)
-        self._sightings = {peer: it for peer, it in self._sightings.items() if now - it.at < SIGHTING_S_MAX}
+        self._sightings = {peer: entry for peer, entry in self._sightings.items() if now - entry.at < SIGHTING_S_MAX}
         while len(self._sightings) > SIGHTINGS_MAX:
             del self._sightings[next(iter(self._sightings))]
 
     def forget(self) -> None:
-        """Our own addresses have changed: what was seen is of the past."""
+        """Discard all observations after the local addresses change."""
         self._sightings.clear()
 
     def endpoints(self, observers_min: int = OBSERVERS_MIN) -> tuple[Endpoint, ...]:
-        """The places where so many observers in different networks see us; the most frequent first."""
+        """Return the endpoints reported from at least `observers_min` distinct networks, most frequent first."""
         count = Counter({endpoint: len(networks) for endpoint, networks in self._networks().items()})
         return tuple(endpoint for endpoint, networks in count.most_common() if networks >= observers_min)
 
-    def nat(self, own_hosts: Collection[str]) -> NatType:
-        """The kind of gateway between us and those who see us."""
+    def nat(self, local_hosts: Collection[str]) -> NatType:
+        """Return the type of the NAT between this peer and its observers."""
         networks = self._networks()
-        if any(endpoint.host in own_hosts for endpoint in networks):
+        if any(endpoint.host in local_hosts for endpoint in networks):
             return "open"
         if self.endpoints():
             return "cone"
-        observers = {network for each in networks.values() for network in each}
+        observers = {network for group in networks.values() for network in group}
         return "symmetric" if len(observers) >= OBSERVERS_MIN and len(networks) >= OBSERVERS_MIN else "unknown"
 
     def _networks(self) -> dict[Endpoint, set[str]]:
-        seen: dict[Endpoint, set[str]] = defaultdict(set)
-        for sighting in self._sightings.values():
-            seen[sighting.endpoint].add(sighting.observer_network)
-        return seen
+        by_endpoint: dict[Endpoint, set[str]] = defaultdict(set)
+        for observation in self._sightings.values():
+            by_endpoint[observation.endpoint].add(observation.observer_network)
+        return by_endpoint
 
 
 def _network(host: str) -> str:
-    """Observers behind one address count as one; of IPv6 whoever has one address has 2**64 of them and more."""
+    """Return the key that groups observers: the IPv4 address, or the IPv6 /56, which one party typically controls."""
     address = ip_address(host)
     return str(ip_network((address, 56), strict=False)) if isinstance(address, IPv6Address) else host
 
 
 class AddressObservers:
-    """Asks each new connection that `is_asked` chooses, and tells `note` the answer."""
+    """Queries each new connection selected by `should_query` and passes the result to `on_observed`."""
 
     def __init__(
-        self, connections: Connections, is_asked: Callable[[Link], bool], note: Callable[[Link, Endpoint], None]
+        self,
+        connections: Connections,
+        should_query: Callable[[Link], bool],
+        on_observed: Callable[[Link, Endpoint], None],
     ) -> None:
-        self._is_asked = is_asked
-        self._note = note
+        self._is_asked = should_query
+        self._note = on_observed
         self._send, self._links = trio.open_memory_channel[Link](WAITING_MAX)
         connections.link_watchers.append(self._take)
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             async for link in self._links:
                 if self._is_asked(link):
@@ -156,14 +159,14 @@ class AddressObservers:
 
 
 async def _seen_by(link: Link) -> Endpoint | None:
-    """None if the answer names nothing that could be dialled. Raises StreamBroken, BadMessage."""
+    """Return the observed endpoint, or None if it is not dialable. Raise StreamBroken or BadMessage on failure."""
     stream: INetStream | None = None
     try:
         stream = await open_stream(link.connection, IDENTIFY, ANSWER_S_MAX)
-        answer = await read_message(stream, Identify, ANSWER_S_MAX)
+        response = await read_message(stream, Identify, ANSWER_S_MAX)
         await finish(stream)
     except (StreamBroken, BadMessage):
         await abandon(stream)
         raise
-    texts = texts_untrusted((answer.observed_addr,), 1)
-    return endpoint_untrusted(next(iter(texts), ""))
+    addresses = texts_untrusted((response.observed_addr,), 1)
+    return endpoint_untrusted(next(iter(addresses), ""))

@@ -1,8 +1,8 @@
-"""Dials from the port on which we listen, and once more where too few have seen us come from there.
+"""Dials from the listening port, and redials peers when too few have observed that port.
 
-A gateway gives each port of ours a port of its own. So what others tell us about the connections that we begin holds
-for those that we hope to receive, too, and a hole that we punch leads to where we listen. Whoever was called from
-another port, as after a dial that failed, can't tell what the gateway makes of ours.
+A NAT maps each local port separately. Dialing from the listening port makes observed addresses valid for inbound
+connections, and makes punched holes lead to the listener. A peer that was dialed from another port, for example after a
+failed attempt, cannot report how the listening port is mapped.
 """
 
 from collections import Counter
@@ -30,59 +30,63 @@ Source = tuple[str, int]
 INTERVAL_S: Final = 15.0
 CALL_S_MAX: Final = 10.0
 CALLS_MAX: Final = 3
-"""The calls to one peer: it may be that nothing can pass from that port."""
+"""The maximum number of redials per peer, since traffic from the listening port may be blocked."""
 
 
 class FromListenPort:
-    """Replaces the swarm's own way to dial."""
+    """A replacement for the swarm's dial function that reuses the listening port."""
 
     def __init__(self, host: "BasicHost", swarm: "Swarm") -> None:
         self._host = host
         self._swarm = swarm
 
     async def __call__(self, address: Multiaddr, peer: "ID") -> object:
-        """Dials from the port on which we listen, or else from any: the two ports may be connected already.
+        """Dial from the listening port, falling back to an ephemeral port, as the port pair may already be in use.
 
-        Two peers that dial each other at once from those ports get one connection, on which both want to speak first.
-        That fails, and the second try is safe from it.
+        If two peers dial each other simultaneously from their listening ports, they get a single connection on which
+        both act as initiator. That handshake fails, but the fallback is not affected.
         """
         if source := self.source(address):
             try:
                 return await self._swarm.dial_addr(address, peer, source)
-            except Exception:  # noqa: BLE001, S110 - whatever it was, the second try tells
+            except Exception:  # noqa: BLE001, S110 - the fallback reports any persistent error
                 pass
         return await self._swarm.dial_addr(address, peer)
 
     def source(self, address: Multiaddr) -> Source | None:
-        """The source for dialling `address`; None if no gateway is between, or we listen on nothing of its kind."""
-        kind, host, transport, *rest = parts_of(str(address))
-        if not kind.startswith("ip") or transport != "tcp" or len(rest) > 1 or is_near(host, own_networks()):
+        """Return the source address for dialing `address`, or None if it is local or no listener matches its family."""
+        kind, host, transport, *suffix = parts_of(str(address))
+        if not kind.startswith("ip") or transport != "tcp" or len(suffix) > 1 or is_near(host, own_networks()):
             return None
-        for listened in self._host.get_transport_addrs():
-            own_kind, own_host, own_transport, port, *more = parts_of(str(listened))
-            if (own_kind, own_transport) == (kind, "tcp") and not more and not own_host.startswith("127."):
-                return own_host, int(port)
+        for listen_address in self._host.get_transport_addrs():
+            local_kind, local_host, local_transport, port, *local_suffix = parts_of(str(listen_address))
+            if (
+                (local_kind, local_transport) == (kind, "tcp")
+                and not local_suffix
+                and not local_host.startswith("127.")
+            ):
+                return local_host, int(port)
         return None
 
 
 class CallingAgain:
-    """Adds one connection at a time, until enough is known. `links` are all those to the outside."""
+    """Redials one external peer at a time from the listening port until the NAT type is known."""
 
     def __init__(
-        self, swarm: "Swarm", source: FromListenPort, links: Callable[[], Iterable[Link]], is_known: Callable[[], bool]
+        self, swarm: "Swarm", dialer: FromListenPort, links: Callable[[], Iterable[Link]], is_known: Callable[[], bool]
     ) -> None:
         self._swarm = swarm
-        self._source = source
+        self._source = dialer
         self._links = links
         self._is_known = is_known
         self._calls = Counter[PeerId]()
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         while True:
             await trio.sleep(INTERVAL_S)
-            called = [link for link in self._links() if link.connection.direction is Direction.OUTBOUND]
-            link = min(called, key=lambda link: self._calls[link.peer], default=None)
+            outbound = [link for link in self._links() if link.connection.direction is Direction.OUTBOUND]
+            link = min(outbound, key=lambda link: self._calls[link.peer], default=None)
             if self._is_known():
                 self._calls.clear()
             elif link is not None and self._calls[link.peer] < CALLS_MAX:
@@ -97,5 +101,5 @@ class CallingAgain:
         try:
             with trio.move_on_after(CALL_S_MAX):
                 await self._swarm.dial_addr(address, ID.from_base58(link.peer), source)
-        except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("cannot dial from the listening port", peer=link.peer, reason=repr(error))

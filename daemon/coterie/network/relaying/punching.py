@@ -1,9 +1,9 @@
-"""A direct connection through two gateways that let nobody in: `/libp2p/dcutr`, "hole punching".
+"""Hole punching (`/libp2p/dcutr`): a direct connection between two peers that are both behind NATs.
 
 https://github.com/libp2p/specs/blob/master/relay/DCUtR.md
 
-Both sides dial each other at the same moment, from the ports on which they listen. Each gateway takes what comes in for
-the answer to what went out. Who was called through the relay begins, and measures how long a message takes.
+Both peers dial each other simultaneously from their listening ports, so each NAT treats the inbound packets as replies.
+The peer that accepted the relayed connection initiates the exchange and measures the round-trip time.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,12 +32,12 @@ DCUTR_PROTOCOL: Final = "/libp2p/dcutr"
 ADDRESSES_MAX: Final = 8
 ANSWER_S_MAX: Final = 10.0
 PUNCH_S_MAX: Final = 6.0
-"""A first packet that came too early is lost; the system sends the next after one second, and after three."""
+"""The dial timeout. A SYN that arrives too early is dropped, and the kernel retransmits it after 1 s and 3 s."""
 RETRY_S: Final = 0.25
 
 
 class Punching:
-    """Speaks both sides of the protocol. Strangers could have us knock anywhere, so members alone are answered."""
+    """Implements both sides of DCUtR. Only members are served, because a peer can name arbitrary addresses to dial."""
 
     def __init__(self, node: Node, reachability: Reachability) -> None:
         self._node = node
@@ -45,14 +45,14 @@ class Punching:
         node.answer(DCUTR_PROTOCOL, self._answer, "broken hole punching message")
 
     async def begin(self, link: Link) -> None:
-        """Makes an attempt over a relayed connection; the links of the contact show whether it worked."""
+        """Attempt a hole punch over a relayed connection. On success, the peer's session gains a direct link."""
         stream: INetStream | None = None
         try:
             stream = await open_stream(link.connection, DCUTR_PROTOCOL, ANSWER_S_MAX)
-            asked_at = trio.current_time()
+            sent_at = trio.current_time()
             await write_message(stream, self._connect(), ANSWER_S_MAX)
             addresses = self._told(await read_message(stream, HolePunch, ANSWER_S_MAX), link.peer)
-            one_way_s = (trio.current_time() - asked_at) / 2
+            one_way_s = (trio.current_time() - sent_at) / 2
             await write_message(stream, HolePunch(type=HolePunch.SYNC), ANSWER_S_MAX)
             await finish(stream)
         except (StreamBroken, BadMessage) as error:
@@ -60,7 +60,7 @@ class Punching:
             await abandon(stream)
             return
         await trio.sleep(one_way_s)
-        # the two calls become one connection, in which the other side speaks first
+        # The two dials merge into one connection, on which the other peer is the initiator.
         await self._dial_all(link.peer, addresses, self._node.swarm.dial_addr_as_responder)
 
     async def _answer(self, link: Link, stream: "INetStream") -> None:
@@ -70,35 +70,35 @@ class Punching:
             return
         await write_message(stream, self._connect(), ANSWER_S_MAX)
         if (await read_message(stream, HolePunch, ANSWER_S_MAX)).type != HolePunch.SYNC:
-            raise BadMessage("no word when to begin")
+            raise BadMessage("expected a SYNC message")
         await finish(stream)
         await self._dial_all(link.peer, addresses, self._node.swarm.dial_addr)
 
     def _connect(self) -> HolePunch:
-        own = [Multiaddr(text).to_bytes() for text in self._reachability.candidates()[:ADDRESSES_MAX]]
-        return HolePunch(type=HolePunch.CONNECT, ObsAddrs=own)
+        addresses = [Multiaddr(text).to_bytes() for text in self._reachability.candidates()[:ADDRESSES_MAX]]
+        return HolePunch(type=HolePunch.CONNECT, ObsAddrs=addresses)
 
     def _told(self, message: HolePunch, peer: PeerId) -> list[Multiaddr]:
-        """The addresses that the peer tells. Raises BadMessage."""
+        """Return the dialable addresses in a CONNECT message. Raise BadMessage for any other type."""
         if message.type != HolePunch.CONNECT:
-            raise BadMessage("no addresses")
-        told = self._node.targets.among(peer, texts_untrusted(message.ObsAddrs, ADDRESSES_MAX))
-        return [address for address in told if CIRCUIT not in str(address)]
+            raise BadMessage("expected a CONNECT message")
+        dialable = self._node.targets.among(peer, texts_untrusted(message.ObsAddrs, ADDRESSES_MAX))
+        return [address for address in dialable if CIRCUIT not in str(address)]
 
     async def _dial_all(self, peer: PeerId, addresses: Sequence[Multiaddr], dial: Callable[..., Any]) -> None:
-        """Dials all at once; the first connection ends the others' attempts."""
+        """Dial all addresses concurrently. The first connection cancels the other attempts."""
         with trio.move_on_after(PUNCH_S_MAX):
             async with trio.open_nursery() as nursery:
                 for address in addresses:
                     nursery.start_soon(self._dial, ID.from_base58(peer), address, dial, nursery.cancel_scope)
 
     async def _dial(self, peer: ID, address: Multiaddr, dial: Callable[..., Any], done: trio.CancelScope) -> None:
-        """Again and again: a gateway that is not ready yet may refuse."""
+        """Dial until cancelled, because a NAT that has no mapping yet may refuse the connection."""
         source = self._reachability.dial_from.source(address)
         while True:
             try:
                 await dial(address, peer, source)
-            except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
+            except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
                 log.debug("hole punching dial failed", peer=peer, address=str(address), reason=repr(innermost(error)))
                 await trio.sleep(RETRY_S)
             else:

@@ -1,6 +1,7 @@
-"""Relays as a part of the adapter, and how we get away from them again.
+"""The relay component of the network adapter.
 
-`RelayedConnections` replaces relayed connections: by a direct one, or by a new relayed one before the relay ends it.
+`RelayedConnections` replaces each relayed connection with a direct one, or with a new circuit before the relay closes
+the old one.
 """
 
 from collections import defaultdict
@@ -31,18 +32,18 @@ from coterie_protocols.identity import PeerId
 log = structlog.get_logger(__name__)
 
 SETTLE_S: Final = 1.0
-"""The age of a connection at which the peers have told each other their addresses."""
+"""The connection age by which the peers have exchanged their addresses."""
 RETRIES_S: Final = (5.0, 10.0, 30.0, 120.0, 600.0)
-"""The pauses between attempts at a direct way; the last one repeats."""
+"""The delays between attempts at a direct connection. The last one repeats."""
 DIRECT_S_MAX: Final = 3.0
 LOOK_INTERVAL_S: Final = 1.0
 GRACE_S: Final = 5.0
 FETCH_S_MAX: Final = 600.0
-"""The time for which a fetch may keep a connection that something better has replaced."""
+"""How long a fetch may keep a replaced connection open."""
 
 
 class Relaying:
-    """The part of the adapter that knows of relays."""
+    """The network component that combines the relay client, relay server and hole punching."""
 
     def __init__(self, node: Node, reachability: Reachability) -> None:
         self._node = node
@@ -56,18 +57,18 @@ class Relaying:
         node.reporters.relay = self._report
 
     async def run(self) -> None:
-        """Runs until cancelled."""
+        """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             RelayedConnections(self._node, self._circuits, self._punching, nursery)
             nursery.start_soon(self._circuits.run)
             nursery.start_soon(self._reserving.run)
 
     def _report(self) -> RelayReport:
-        relayed = (contact for contact in self._node.connections if contact.best_links()[0].way is not Way.DIRECT)
+        relayed = (session for session in self._node.connections if session.best_links()[0].way is not Way.DIRECT)
         reserved = self._serving.slots.reserved(trio.current_time()) if self._serving else None
         return RelayReport(
             relays=tuple(self._reserving.holding()),
-            peers=tuple(contact.peer for contact in relayed),
+            peers=tuple(session.peer for session in relayed),
             serving=None if reserved is None else len(reserved & self._node.connections.peers()),
             reason=self._reserving.reason(),
         )
@@ -75,7 +76,7 @@ class Relaying:
 
 @dataclass(slots=True)
 class _Search:
-    """The attempts at a direct way to one peer. `next_at` is of trio's clock."""
+    """The retry state for upgrading a peer to a direct connection. `next_at` uses trio's clock."""
 
     turn: trio.Lock = field(default_factory=trio.Lock)
     next_at: float = 0.0
@@ -83,12 +84,12 @@ class _Search:
 
 
 class RelayedConnections:
-    """Looks after each relayed connection, from its beginning to its end."""
+    """Upgrades, renews and closes relayed connections."""
 
-    def __init__(self, node: Node, circuits: Circuits, punching: Punching, nursery: trio.Nursery) -> None:
+    def __init__(self, node: Node, client: Circuits, hole_puncher: Punching, nursery: trio.Nursery) -> None:
         self._node = node
-        self._circuits = circuits
-        self._punching = punching
+        self._circuits = client
+        self._punching = hole_puncher
         self._nursery = nursery
         self._searches = defaultdict[PeerId, _Search](_Search)
         node.connections.link_watchers.append(self._look_after)
@@ -99,22 +100,22 @@ class RelayedConnections:
             self._nursery.start_soon(self._improve, link, circuit)
 
     def _replace_older(self, link: Link) -> None:
-        """Marks older relayed connections of the same side as leaving. Both sides see the same order of these alone."""
-        contact = self._node.connections.contact(link.peer)
-        for other in contact.links if contact else ():
-            same_side = other.connection.direction is link.connection.direction
-            other.leaving |= other is not link and same_side and other.way is not Way.DIRECT
+        """Mark older relayed connections in the same direction as draining. Both peers agree only on their order."""
+        session = self._node.connections.contact(link.peer)
+        for other in session.links if session else ():
+            same_direction = other.connection.direction is link.connection.direction
+            other.leaving |= other is not link and same_direction and other.way is not Way.DIRECT
 
     async def _improve(self, link: Link, circuit: Circuit) -> None:
-        called = link.connection.direction is Direction.INBOUND
+        is_inbound = link.connection.direction is Direction.INBOUND
         async with trio.open_nursery() as nursery:
-            if called and self._node.is_member(link.peer):
+            if is_inbound and self._node.is_member(link.peer):
                 nursery.start_soon(self._seek_direct_way, link)
             while not self._is_replaced(link):
                 with trio.move_on_after(LOOK_INTERVAL_S):
                     await link.connection.event_closed.wait()
                     break
-                if not called and circuit.is_worn:
+                if not is_inbound and circuit.is_worn:
                     await self._renew(link.peer, circuit)
             nursery.cancel_scope.cancel()
         if not link.leaving:
@@ -123,48 +124,48 @@ class RelayedConnections:
         log.debug("relayed connection ended", peer=link.peer, circuit=str(circuit))
 
     async def _seek_direct_way(self, link: Link) -> None:
-        """Tries again and again, until cancelled. A peer's search goes on where the last connection left it."""
-        search = self._searches[link.peer]
-        async with search.turn:
+        """Retry until cancelled. The peer's backoff carries over from its previous circuit."""
+        upgrade = self._searches[link.peer]
+        async with upgrade.turn:
             while True:
-                await trio.sleep_until(max(search.next_at, link.since + SETTLE_S))
-                search.next_at = trio.current_time() + next(search.pauses_s)
+                await trio.sleep_until(max(upgrade.next_at, link.since + SETTLE_S))
+                upgrade.next_at = trio.current_time() + next(upgrade.pauses_s)
                 await self._dial_directly(link.peer)
                 if not self._is_replaced(link):
                     await self._punching.begin(link)
 
     async def _dial_directly(self, peer: PeerId) -> None:
-        """Dials the peer: it may be that we alone are behind a gateway."""
-        there = ID.from_base58(peer)
+        """Try a plain dial first, since only this peer may be behind a NAT."""
+        target = ID.from_base58(peer)
         with trio.move_on_after(DIRECT_S_MAX):
             async with trio.open_nursery() as nursery:
                 for address in self._node.targets.of(peer):
                     if CIRCUIT not in str(address):
-                        nursery.start_soon(self._try, address, there, nursery.cancel_scope)
+                        nursery.start_soon(self._try, address, target, nursery.cancel_scope)
 
     async def _try(self, address: Multiaddr, peer: ID, done: trio.CancelScope) -> None:
         try:
             await self._node.dialler.direct(address, peer)
-        except Exception as error:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the same
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("direct dial failed", peer=peer, address=str(address), reason=repr(innermost(error)))
         else:
             done.cancel()
 
     async def _renew(self, peer: PeerId, circuit: Circuit) -> None:
-        """Makes a new circuit through the same relay; frames move over to it in order, and nobody is told of an end."""
+        """Open a new circuit through the same relay. Frames migrate in order, and no disconnect is reported."""
         try:
             with trio.fail_after(self._node.settings.relayed_dial_timeout_s):
                 await self._circuits.dial(circuit.address, ID.from_base58(peer))
-        except Exception as error:  # noqa: BLE001 - as above
+        except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("cannot renew the circuit", peer=peer, reason=repr(error))
 
     def _is_replaced(self, link: Link) -> bool:
-        """Does a direct connection to the peer stand, or a newer one than this?"""
-        contact = self._node.connections.contact(link.peer)
-        return link.leaving or contact is None or any(other.way is Way.DIRECT for other in contact.links)
+        """Return whether a direct or newer connection has replaced `link`, or the peer has disconnected."""
+        session = self._node.connections.contact(link.peer)
+        return link.leaving or session is None or any(other.way is Way.DIRECT for other in session.links)
 
     async def _retire(self, link: Link) -> None:
-        """Ends it when nobody uses it any more."""
+        """Close the connection after a grace period, once its fetches have finished."""
         link.leaving = True
         with trio.move_on_after(GRACE_S):
             await link.connection.event_closed.wait()

@@ -1,1 +1,1 @@
-"""Carries connections, from the socket to the muxer, and limits the time that each may cost."""
+"""The connection stack from the socket to the muxer, with limits on the CPU time that each connection may use."""

@@ -1,7 +1,7 @@
-"""Limits what others may ask of us: who is denied, how often somebody may ask, and from where connections are taken.
+"""Admission control: the denylist, rate limiters and the decision to accept an inbound connection.
 
-The last is decided before the handshake, which is the dear part of a connection. Nobody has said who it is by then, so
-hosts are counted, and of IPv6 networks: whoever has one address has 2**64.
+That decision precedes the handshake, which is the expensive part of a connection. The peer ID is not known yet, so
+limits apply per IPv4 address or per IPv6 /64, which one party typically controls.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ _BURST_S: Final = 2.0
 PREFIX_BITS: Final = 64
 KNOWN_MAX: Final = 1024
 FINE: Final = 8.0
-"""Handshakes that a host pays for a peer that we had to throw out."""
+"""The number of handshake tokens that a host loses when one of its peers misbehaves."""
 _EVERYBODY: Final = ""
 
 
@@ -30,39 +30,41 @@ class _Bucket:
 
 
 class Rates:
-    """Limits the work for each key: `per_s` on average, and `burst` at once after a pause."""
+    """A token bucket per key, with a rate of `per_s` and a capacity of `burst`."""
 
     def __init__(self, per_s: float, burst: float | None = None) -> None:
-        """The default of `burst` is two seconds' worth."""
+        """`burst` defaults to two seconds' worth of tokens."""
         self._per_s = per_s
         self._burst = per_s * _BURST_S if burst is None else burst
         self._buckets = BoundedCache[str, _Bucket](BUCKETS_MAX)
 
-    def allow(self, who: str, now: float) -> bool:
-        """Takes a token of `who` (a peer, say) at `now` (seconds of any steady clock); False if there is none."""
-        bucket = self._bucket(who, now)
+    def allow(self, key: str, now: float) -> bool:
+        """Consume a token for `key`, or return False if none is left. `now` is monotonic time in seconds."""
+        bucket = self._bucket(key, now)
         if bucket.tokens < 1:
             return False
         bucket.tokens -= 1
         return True
 
-    def take(self, who: str, tokens: float, now: float) -> None:
-        """Takes as many as there are, up to `tokens`: a fine."""
-        bucket = self._bucket(who, now)
+    def take(self, key: str, tokens: float, now: float) -> None:
+        """Remove up to `tokens` tokens as a penalty."""
+        bucket = self._bucket(key, now)
         bucket.tokens = max(0.0, bucket.tokens - tokens)
 
-    def _bucket(self, who: str, now: float) -> _Bucket:
-        bucket = self._buckets.get(who) or self._buckets.put(who, _Bucket(self._burst, now))
+    def _bucket(self, key: str, now: float) -> _Bucket:
+        bucket = self._buckets.get(key) or self._buckets.put(key, _Bucket(self._burst, now))
         bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._per_s)
         bucket.at = now
         return bucket
 
 
 class Denied:
-    """A few IP addresses, ranges of them, and peers."""
+    """A short list of blocked IP addresses, IP ranges and peers."""
 
     def __init__(self, entries: Iterable[str]) -> None:
-        """Each an address, a range as in 192.0.2.0/24, or a peer's id. Raises ValueError for a broken range."""
+        """Each entry is an address, a range such as 192.0.2.0/24, or a peer ID. Raise ValueError for an invalid
+        range.
+        """
         self._networks: list[IPv4Network | IPv6Network] = []
         self._peers: set[str] = set()
         for entry in entries:
@@ -72,22 +74,21 @@ class Denied:
                 self._peers.add(entry)
 
     def has_host(self, host: str) -> bool:
-        """Is this IP address one of them? An empty text is none."""
+        """Return whether the IP address is blocked. An empty `host` never is."""
         return bool(self._networks and host) and any(ip_behind(host) in network for network in self._networks)
 
     def has_peer(self, peer: PeerId) -> bool:
-        """Is this peer one of them?"""
         return peer in self._peers
 
 
 def ip_behind(host: str) -> IPv4Address | IPv6Address:
-    """The address; of an IPv4 address written as an IPv6 one, the former. Raises ValueError."""
+    """Parse an IP address, converting an IPv4-mapped IPv6 address to IPv4. Raise ValueError if it is invalid."""
     address = ip_address(host)
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
 class HostAdmission:
-    """Decides for each arriving connection. Times are of any steady clock, in seconds."""
+    """Decides whether to accept each inbound connection. Times are monotonic seconds."""
 
     def __init__(self, settings: NetworkSettings) -> None:
         self._denied = Denied(settings.deny)
@@ -96,7 +97,7 @@ class HostAdmission:
         self._known = BoundedCache[str, None](KNOWN_MAX)
 
     def objection(self, host: str, now: float) -> str:
-        """The reason why no handshake is made with `host` (an IP address); empty if one is."""
+        """Return the reason to reject a connection from the IP address `host`, or an empty string to accept it."""
         if self._denied.has_host(host):
             return "denied address"
         prefix = _prefix(host)
@@ -107,11 +108,11 @@ class HostAdmission:
         return ""
 
     def welcome(self, host: str) -> None:
-        """A member came from there: it needs not compete with the rest of the world when it returns."""
+        """Exempt a member's host from the rate limit shared by unknown hosts."""
         self._known.put(_prefix(host), None)
 
     def fine(self, host: str, now: float) -> None:
-        """A peer that came from there had to be thrown out."""
+        """Deduct handshake tokens from the host of a misbehaving peer."""
         self._hosts.take(_prefix(host), FINE, now)
 
 

@@ -1,8 +1,9 @@
-"""Gives one view of all that carries a connection: yamux over TCP, over WebSocket or over a relay's stream.
+"""A uniform interface to yamux connections over TCP, WebSocket or a relay circuit.
 
-The library's own classes say neither when a peer was heard last nor let go of one that is frozen. The kernel watches
-TCP connections, too: it notices a cut cable while both daemons sleep. With a relay between, `Circuit` stands where a
-socket would. Handshake and muxer run over it, so that the relay carries bytes that it can neither read nor change.
+py-libp2p's classes neither track when data was last received nor can abort a connection to an unresponsive peer. TCP
+keepalive is also enabled, so that the kernel detects a dead link while both daemons are idle. In a relayed connection,
+`Circuit` replaces the socket. The handshake and muxer run on top of it, so the relay can neither read nor modify the
+data.
 """
 
 import socket
@@ -25,50 +26,50 @@ if TYPE_CHECKING:
     from coterie.network.addresses import Multiaddr
 
 QUIET_S: Final = 4
-"""After so long without a byte the kernel asks."""
+"""The idle time before the kernel sends a keepalive probe."""
 AGAIN_S: Final = 2
 GIVEN_UP_MS: Final = 8_000
-"""Enough for a few lost packets in a row on a slow line."""
+"""The TCP user timeout. It tolerates a few consecutive lost packets on a slow link."""
 
 READ_BYTES: Final = 64 * 1024
 WORN_AT: Final = 0.35
-"""The part of the limit that is used up by then."""
+"""The fraction of a circuit's limit at which the circuit is renewed."""
 
 
 class Carrier(Protocol):
-    """The little that `Connections` needs to know of a connection."""
+    """The view of a connection that `ConnectionTable` needs."""
 
     @property
     def host(self) -> str:
-        """The IP address at the other end; empty where a relay is between."""
+        """The remote IP address. Empty for a relayed connection."""
         ...
 
     @property
     def heard_at(self) -> float:
-        """The last time that bytes came, of whatever protocol, by trio's clock."""
+        """When data was last received for any protocol, on trio's clock."""
         ...
 
     def cut(self) -> None:
-        """Ends the connection at once, whatever the other side does; the library then cleans up by itself."""
+        """Close the connection immediately, without waiting for the peer. py-libp2p then cleans up."""
         ...
 
     async def ping(self, timeout_s: float) -> bool:
-        """Asks for a sign of life: does any byte come within `timeout_s`?"""
+        """Send a ping and return whether any data arrives within `timeout_s`."""
         ...
 
 
 def carrier_of(muxed: "IMuxedConn") -> Carrier:
-    """The carrier that `put_under` put there: every connection that the swarm knows has one."""
+    """Return the transport set by `attach_transport`. Every connection in the swarm has one."""
     return cast("_Carried", muxed).carrier
 
 
-def put_under(muxed: "IMuxedConn", carrier: Carrier) -> None:
-    """Makes `carrier_of` find the carrier from now on."""
-    cast("_Carried", muxed).carrier = carrier
+def put_under(muxed: "IMuxedConn", transport: Carrier) -> None:
+    """Store `transport` on `muxed` for `get_transport`."""
+    cast("_Carried", muxed).carrier = transport
 
 
 def layers(muxed: "IMuxedConn") -> Iterator[object]:
-    """The layers under the muxer, from the top: the session, its cipher, the raw connection, and its carrier."""
+    """Yield the layers below the muxer, top first: secure session, cipher, raw connection and underlying stream."""
     layer: object = getattr(muxed, "secured_conn", None)
     while layer is not None:
         yield layer
@@ -76,7 +77,7 @@ def layers(muxed: "IMuxedConn") -> Iterator[object]:
 
 
 def remote_address(stream: trio.SocketStream) -> tuple[str, int] | None:
-    """Host and port at the other end; None if it has left already."""
+    """Return the remote host and port, or None if the socket is disconnected."""
     try:
         host, port, *_ = stream.socket.getpeername()
     except OSError:
@@ -85,12 +86,12 @@ def remote_address(stream: trio.SocketStream) -> tuple[str, int] | None:
 
 
 def repair_remote_addresses() -> None:
-    """Repairs all TCP connections: the library finds no address of IPv6, which has four parts and not two."""
+    """Patch py-libp2p's TCP streams to handle IPv6 socket addresses, which have four elements instead of two."""
 
     def get_remote_address(tcp: Any) -> tuple[str, int] | None:
         tcp._cached_remote_address = tcp._cached_remote_address or remote_address(tcp.stream)
-        known: tuple[str, int] | None = tcp._cached_remote_address
-        return known
+        address: tuple[str, int] | None = tcp._cached_remote_address
+        return address
 
     cast(Any, TrioTCPStream).get_remote_address = get_remote_address
 
@@ -100,7 +101,7 @@ class _Carried(Protocol):
 
 
 def watch_by_kernel(muxed: "IMuxedConn") -> None:
-    """Lets the kernel end a dead TCP connection within `GIVEN_UP_MS`. Others, such as relayed ones, are left alone."""
+    """Have the kernel close a dead TCP connection within `USER_TIMEOUT_MS`. Relayed connections are not affected."""
     for layer in layers(muxed):
         if isinstance(layer, trio.SocketStream):
             layer.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -111,22 +112,22 @@ def watch_by_kernel(muxed: "IMuxedConn") -> None:
 
 @dataclass(frozen=True, slots=True)
 class CircuitLimit:
-    """The amounts that the relay lets pass before it ends the circuit: seconds, and bytes in each direction."""
+    """The duration and per-direction data limits at which a relay closes a circuit."""
 
     seconds: float = inf
     size_bytes: float = inf
 
     @property
     def is_short(self) -> bool:
-        """Is this the limit of a public relay, which is meant for finding a direct way (2 minutes, 128 KiB)?"""
+        """Whether the limit is like a public relay's (2 minutes, 128 KiB), which is meant only for hole punching."""
         return self.seconds < 600 or self.size_bytes < 16 * 1024**2
 
 
 class Circuit(ReadWriteCloser):
-    """Stands in for a socket in the handshake. One task reads, and one at a time writes: the muxer sees to that."""
+    """A relay stream used in place of a socket. The muxer guarantees a single reader and serialized writes."""
 
     def __init__(self, stream: "INetStream", relay: PeerId, limit: CircuitLimit, address: "Multiaddr") -> None:
-        """`address` leads through the relay: to the other end, if we have asked for the circuit."""
+        """`address` is the circuit address. For an outbound circuit, it leads to the remote peer."""
         self.address = address
         self.relay = relay
         self.limit = limit
@@ -138,46 +139,46 @@ class Circuit(ReadWriteCloser):
 
     @property
     def is_worn(self) -> bool:
-        """Should a new one take its place? There must be room for what goes on until then, such as one large answer."""
+        """Whether the circuit should be replaced. The threshold leaves headroom for one large response in flight."""
         age_s = trio.current_time() - self._began
-        passed_bytes = max(self._read_bytes, self._written_bytes)
-        return max(age_s / self.limit.seconds, passed_bytes / self.limit.size_bytes) >= WORN_AT
+        transferred_bytes = max(self._read_bytes, self._written_bytes)
+        return max(age_s / self.limit.seconds, transferred_bytes / self.limit.size_bytes) >= WORN_AT
 
     def __str__(self) -> str:
-        """Describes the circuit for the log."""
-        passed_bytes = self._read_bytes + self._written_bytes
-        return f"{passed_bytes} bytes in {trio.current_time() - self._began:.0f} s through {self.relay}"
+        """Describe the circuit for logging."""
+        transferred_bytes = self._read_bytes + self._written_bytes
+        return f"{transferred_bytes} bytes in {trio.current_time() - self._began:.0f} s through {self.relay}"
 
     async def read(self, n: int | None = None) -> bytes:
-        """Reads `n` bytes at most; none at the end."""
+        """Read up to `n` bytes. Return empty bytes at EOF."""
         if not self._unread and not self.over.is_set():
             try:
                 self._unread += await self._stream.read(READ_BYTES)
-            except Exception:  # noqa: BLE001 - the library raises a dozen unrelated types, and all mean the end
+            except Exception:  # noqa: BLE001 - py-libp2p signals EOF with many unrelated types
                 self.over.set()
             self._read_bytes += len(self._unread)
-        taken = bytes(self._unread[:n])
+        data = bytes(self._unread[:n])
         del self._unread[:n]
-        return taken
+        return data
 
     async def write(self, data: bytes) -> None:
-        """Raises ConnectionClosedError when the relay takes no more."""
+        """Write `data`. Raise ConnectionClosedError if the circuit is closed."""
         try:
             await self._stream.write(data)
-        except Exception as error:  # as above
-            raise ConnectionClosedError(f"the relay takes no more: {error}") from error
+        except Exception as error:  # py-libp2p raises many unrelated types.
+            raise ConnectionClosedError(f"the relay circuit is closed: {error}") from error
         self._written_bytes += len(data)
 
     async def close(self) -> None:
-        """Ends the stream to the relay."""
+        """Reset the stream to the relay."""
         self.over.set()
         await abandon(self._stream)
 
     def get_remote_address(self) -> None:
-        """None: the address of the peer at the other end is not known."""
+        """Return None, because the remote peer's IP address is unknown."""
         return
 
 
 def circuit_of(muxed: "IMuxedConn") -> Circuit | None:
-    """The circuit of a relayed connection; None for a direct one."""
+    """Return the circuit of a relayed connection, or None for a direct one."""
     return next((layer for layer in layers(muxed) if isinstance(layer, Circuit)), None)

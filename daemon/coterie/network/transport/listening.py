@@ -1,6 +1,6 @@
-"""Taking TCP connections. What is refused costs a system call or two, and no flood takes all our time.
+"""A TCP listener that rejects connections with a system call or two, so that a flood cannot exhaust the CPU.
 
-In place of the library's listener, which makes three tasks of each connection before anybody can look at it.
+Replaces py-libp2p's listener, which spawns three tasks per connection before any check can run.
 """
 
 import errno
@@ -26,9 +26,9 @@ log = structlog.get_logger(__name__)
 BACKLOG: Final = 128
 HANDSHAKE_S_MAX: Final = 15.0
 HANDSHAKES_MAX: Final = 64
-"""Under way at once. One more makes the oldest give way: who means it is done within two or three round trips."""
+"""The limit on concurrent handshakes. Beyond it, the oldest is cancelled; a genuine one takes 2-3 round trips."""
 REFUSAL_PAUSE_S: Final = 0.002
-"""After each refusal: all of them together take a few hundredths of one processor, and the kernel drops the rest."""
+"""The delay after each rejection. It limits rejections to a few percent of one CPU; the kernel drops the excess."""
 SCARCITY_PAUSE_S: Final = 0.1
 _SCARCE: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
@@ -37,95 +37,101 @@ Wrap = Callable[[trio.SocketStream], Awaitable["ReadWriteCloser"]]
 
 
 class TcpListener(IListener):
-    """Listens at one address."""
+    """A listener for one address."""
 
     def __init__(
-        self, greet: Greet, wrap: Wrap, nursery: trio.Nursery, admission: HostAdmission, tally: Tally, suffix: str = ""
+        self,
+        handler: Greet,
+        wrap: Wrap,
+        nursery: trio.Nursery,
+        admission: HostAdmission,
+        counters: Tally,
+        suffix: str = "",
     ) -> None:
-        """`greet` shakes hands, and returns when that is done; what it raises is our own fault, and ends `nursery`.
+        """`handler` runs the handshake and returns when it is done. An exception from it is a bug and ends `nursery`.
 
-        `wrap` makes of a TCP connection what it carries; raises ConnectionClosedError. `suffix` ends our addresses.
+        `wrap` layers the transport over a TCP connection and may raise ConnectionClosedError. `suffix` is appended to
+        the listen addresses.
         """
-        self._greet = greet
+        self._greet = handler
         self._wrap = wrap
         self._suffix = suffix
         self._nursery = nursery
         self._admission = admission
-        self._tally = tally
+        self._tally = counters
         self._sockets: list[trio.socket.SocketType] = []
         self._handshakes: dict[trio.CancelScope, None] = {}
         self._open = trio.CancelScope()
 
     async def listen(self, maddr: Multiaddr) -> None:
-        """Returns once it does. Raises OSError."""
+        """Bind and start accepting connections. Raise OSError on failure."""
         _, host, _, port, *_ = parts_of(str(maddr))
-        listening = trio.socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
-        self._sockets.append(listening)
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # connections are made from this port, too
-        if listening.family == socket.AF_INET6:
-            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        await listening.bind((host, int(port)))
-        listening.listen(BACKLOG)
-        self._nursery.start_soon(self._take_all, listening)
+        listener = trio.socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+        self._sockets.append(listener)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Outbound dials reuse this port.
+        if listener.family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        await listener.bind((host, int(port)))
+        listener.listen(BACKLOG)
+        self._nursery.start_soon(self._take_all, listener)
 
     def get_addrs(self) -> tuple[Multiaddr, ...]:
-        """The addresses with the real ports."""
-        return tuple(Multiaddr(f"{_address_of(listening)}{self._suffix}") for listening in self._sockets)
+        """Return the listen addresses with the actual ports."""
+        return tuple(Multiaddr(f"{_address_of(listener)}{self._suffix}") for listener in self._sockets)
 
     async def close(self) -> None:
-        """Takes nobody any more, and ends the handshakes that are under way."""
+        """Stop accepting connections and cancel the handshakes in progress."""
         self._open.cancel()
-        for listening in self._sockets:
-            listening.close()
+        for listener in self._sockets:
+            listener.close()
         self._sockets.clear()
         await trio.lowlevel.checkpoint()
 
-    async def _take_all(self, listening: trio.socket.SocketType) -> None:
+    async def _take_all(self, listener: trio.socket.SocketType) -> None:
         with self._open:
             async with trio.open_nursery() as nursery:
                 while True:
                     try:
-                        connection, (host, *_) = await listening.accept()
+                        connection, (host, *_) = await listener.accept()
                     except OSError as error:
                         if self._open.cancel_called:
-                            return  # somebody came in the very turn in which the socket was closed
+                            return  # A connection arrived just as the socket was closed.
                         log.warning("cannot accept a connection", reason=str(error))
                         await trio.sleep(SCARCITY_PAUSE_S if error.errno in _SCARCE else 0)
                         continue
-                    if objection := self._admission.objection(host, trio.current_time()):
-                        self._tally.dropped[objection] += 1
+                    if reason := self._admission.objection(host, trio.current_time()):
+                        self._tally.dropped[reason] += 1
                         connection.close()
                         await trio.sleep(REFUSAL_PAUSE_S)
                     else:
                         nursery.start_soon(self._shake_hands, connection)
 
     async def _shake_hands(self, connection: trio.socket.SocketType) -> None:
-        with trio.move_on_after(HANDSHAKE_S_MAX) as patience:
+        with trio.move_on_after(HANDSHAKE_S_MAX) as scope:
             if len(self._handshakes) >= HANDSHAKES_MAX:
                 next(iter(self._handshakes)).cancel()
                 self._tally.dropped["slow handshake"] += 1
-            self._handshakes[patience] = None
+            self._handshakes[scope] = None
             try:
                 await self._greet(await self._wrapped(connection))
             except ConnectionClosedError as error:
                 log.debug("connection closed before the handshake", reason=str(error))
             finally:
-                self._handshakes.pop(patience, None)
+                self._handshakes.pop(scope, None)
 
     async def _wrapped(self, connection: trio.socket.SocketType) -> "ReadWriteCloser":
         try:
             return await self._wrap(trio.SocketStream(connection))
-        except BaseException:  # also when cancelled: the socket is nobody's yet
+        except BaseException:  # Includes cancellation: the caller does not own the socket yet.
             connection.close()
             raise
 
 
 async def plain(stream: trio.SocketStream) -> "ReadWriteCloser":
-    """TCP and nothing else."""
     return TrioTCPStream(stream)
 
 
-def _address_of(listening: trio.socket.SocketType) -> str:
-    host, port, *_ = listening.getsockname()
+def _address_of(listener: trio.socket.SocketType) -> str:
+    host, port, *_ = listener.getsockname()
     return f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"

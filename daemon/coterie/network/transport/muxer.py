@@ -1,4 +1,4 @@
-"""Repairs yamux: whole writes, bounded reads, sparing window updates, a sign of life and a quick end."""
+"""Patches for yamux: atomic writes, bounded buffers, batched window updates, pings and immediate abort."""
 
 import struct
 from collections.abc import Awaitable, Callable
@@ -18,30 +18,31 @@ if TYPE_CHECKING:
     from libp2p.stream_muxer.yamux.yamux import Yamux
 
 WINDOW_BYTES_MAX: Final = 1024 * 1024
-"""The bytes that a sender may have under way on one stream; the library's own limit is 16 MiB."""
+"""The maximum bytes in flight per stream. py-libp2p's own limit is 16 MiB."""
 UNREAD_BYTES_MAX: Final = WINDOW_BYTES_MAX + 2 * 64 * 1024
 HELD_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The unread bytes of all streams of one connection."""
+"""The limit on unread bytes across all streams of a member's connection."""
 HELD_FOR_OTHERS_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The bytes that we hold for a peer that is no member."""
+"""The limit on unread bytes across all streams of a non-member's connection."""
 CREDIT_PARTS: Final = 4
 WRITE_STALL_S: Final = 10.0
-"""The time for the carrier to take one muxer frame (64 KiB) before the connection counts as dead."""
+"""How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
 
 
 def repair_windows() -> None:
-    """Gives all connections a smaller window, which with `YamuxCarrier` bounds what a peer can make us hold.
+    """Reduce the maximum window and batch window updates, for all connections.
 
-    It is given sparingly. The library answers every read with a window update, a frame and a system call of its own,
-    and its readers of lengths read byte by byte: three quarters of all frames of an idle gossip were such updates.
+    Together with `YamuxConnection`, the smaller window bounds the memory that a peer can consume. py-libp2p sends a
+    window update, costing a frame and a system call, for every read, and reads length prefixes byte by byte. These
+    updates made up three quarters of all frames on an idle gossip connection.
     """
     yamux.MAX_WINDOW_SIZE = WINDOW_BYTES_MAX
     cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _give_credit
 
 
 async def _give_credit(stream: Any, *, bytes_read: int = 0) -> None:
-    """Tells the sender of what was read once it comes to a quarter of the window."""
+    """Send a window update once a quarter of the window has been read."""
     async with stream.window_lock:
         stream._pending_recv_release += bytes_read
         credit: int = stream._pending_recv_release
@@ -54,13 +55,13 @@ async def _give_credit(stream: Any, *, bytes_read: int = 0) -> None:
 
 
 class YamuxCarrier:
-    """A `Carrier` that stands between yamux and the encrypted session, whatever that goes over."""
+    """The `TransportConnection` that sits between yamux and the encrypted session, on any underlying transport."""
 
-    def __init__(self, muxed: "Yamux", pacing: Pacing) -> None:
-        """Repairs `muxed`, which must not have been started yet."""
+    def __init__(self, muxed: "Yamux", throttle: Pacing) -> None:
+        """Patch `muxed`, which must not have been started yet."""
         session: Any = muxed.secured_conn
         self._peer = PeerId(muxed.peer_id.to_base58())
-        self._pacing = pacing
+        self._pacing = throttle
         self._free = False
         self._web = next((layer for layer in layers(muxed) if isinstance(layer, WebSocket)), None)
         self._paid_messages = 0
@@ -79,43 +80,43 @@ class YamuxCarrier:
         self._muxed.stream_buffers = _Buffers(self._hold)
 
     def cut(self) -> None:
-        """Stops all reading and writing; the library sees the end and takes everything above it down, by itself."""
+        """Stop all reads and writes. py-libp2p then tears down the layers above."""
         self._cut = True
         for layer in layers(self._muxed):
             if isinstance(layer, trio.SocketStream):
-                layer.socket.close()  # the library might not come to it any more
+                layer.socket.close()  # py-libp2p might never close it.
         self._write_under_way.cancel()
         if self._muxed._nursery is not None:
             self._muxed._nursery.cancel_scope.cancel()
 
-    def _hold(self, stream_bytes: int, all_bytes: int) -> bool:
-        """May so much wait to be read? Who sends more than its window, or fills too many streams, is cut off."""
-        held_bytes_max = HELD_BYTES_MAX if self._free else HELD_FOR_OTHERS_BYTES_MAX
-        if stream_bytes <= UNREAD_BYTES_MAX and all_bytes <= held_bytes_max:
+    def _hold(self, stream_bytes: int, total_bytes: int) -> bool:
+        """Return whether the buffered bytes are within the limits. If not, abort the connection."""
+        total_bytes_max = HELD_BYTES_MAX if self._free else HELD_FOR_OTHERS_BYTES_MAX
+        if stream_bytes <= UNREAD_BYTES_MAX and total_bytes <= total_bytes_max:
             return True
         self.cut()
         return False
 
     async def ping(self, timeout_s: float) -> bool:
-        """Twelve bytes each way, and no new stream."""
+        """Send a yamux ping, which takes 12 bytes each way and no new stream."""
         header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
         with trio.move_on_after(timeout_s), suppress(IOException):
-            heard = self._heard = trio.Event()
+            received = self._heard = trio.Event()
             await self._write_frame(header)
-            self._muxed._ping_sent_time = trio.current_time()  # the library measures the round trip from here
-            await heard.wait()
+            self._muxed._ping_sent_time = trio.current_time()  # py-libp2p measures the RTT from this.
+            await received.wait()
             return True
         return False
 
     async def _read(self, n: int | None = None) -> bytes:
-        """A part of a frame."""
+        """Read part of a frame."""
         data = await self._read_session(n)
         if not self._free:
             await self._pace(cost_of_frame(data))
         return data
 
     async def _receive(self) -> bytes:
-        """Reads an encrypted record, which may hold many frames, or a part of one."""
+        """Read an encrypted record, which may contain many frames or part of one."""
         data = await self._read_record()
         self.heard_at = trio.current_time()
         self._heard.set()
@@ -131,24 +132,24 @@ class YamuxCarrier:
             await trio.sleep(wait_s)
 
     async def _write_frame(self, data: bytes) -> None:
-        """Writes all of it, also while cancelled.
+        """Write the whole frame, even if the task is cancelled.
 
-        Noise counts records: one that was encrypted but only partly sent makes the other side close the connection,
-        so a timeout on one stream would kill all the others.
+        Noise numbers its records, so a partly sent record makes the peer close the connection. A timeout on one stream
+        would then break all the others.
         """
         async with self._muxed._write_lock:
             if self._cut:
-                raise ConnectionClosedError("the connection was cut")
-            with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as under_way:
-                self._write_under_way = under_way
+                raise ConnectionClosedError("the connection was aborted")
+            with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
+                self._write_under_way = scope
                 await self._muxed.secured_conn.write(data)
-            if under_way.cancelled_caught:
+            if scope.cancelled_caught:
                 self.cut()
-                raise ConnectionClosedError("the peer takes nothing any more")
+                raise ConnectionClosedError("write timed out: the peer is not reading")
         await trio.lowlevel.checkpoint()
 
     async def _close(self) -> None:
-        """Closes in bounded time: a relay's stream ends with a frame on another connection, which may be frozen too."""
+        """Close with a timeout. Closing a circuit writes to the relay's connection, which may also be stalled."""
         with trio.CancelScope(deadline=trio.current_time() + CLOSE_TIMEOUT_S, shield=True):
             await self._close_session()
 
@@ -161,23 +162,23 @@ class _Buffer(bytearray):
 
     __slots__ = ("beside", "hold")
 
-    def __init__(self, hold: Hold, beside: "_Buffers") -> None:
+    def __init__(self, check: Hold, siblings: "_Buffers") -> None:
         super().__init__()
-        self.hold = hold
-        self.beside = beside
+        self.hold = check
+        self.beside = siblings
 
     def extend(self, data: Any, /) -> None:
-        """Takes the bytes if there may be so many."""
+        """Append `data` if the buffer limits allow it."""
         if self.hold(len(self) + len(data), sum(map(len, self.beside.values())) + len(data)):
             super().extend(data)
 
 
 class _Buffers(dict[int, bytearray]):
-    """The buffers by stream; the library fills this with plain bytearrays."""
+    """The buffers by stream ID. Replaces each plain bytearray that py-libp2p inserts with a `_Buffer`."""
 
-    def __init__(self, hold: Hold) -> None:
+    def __init__(self, check: Hold) -> None:
         super().__init__()
-        self._hold = hold
+        self._hold = check
 
     def __setitem__(self, stream: int, buffer: bytearray, /) -> None:
         super().__setitem__(stream, _Buffer(self._hold, self))

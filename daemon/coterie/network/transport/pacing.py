@@ -1,8 +1,8 @@
-"""Reads peers with care: little before their connection stands, and strangers more slowly, as a busy machine would.
+"""Read limits: a byte limit during the handshake, and CPU-based throttling of non-members.
 
-A peer pays for what it sends before we look at it. Its own muxer, and in the end its own kernel, make it wait.
-The library's readers of lines believe whatever length they are told, and would take half a gigabyte in the seconds of a
-handshake. They read byte by byte, and each read takes two turns of the event loop: so `HandshakeLimit` reads ahead.
+A peer is charged for its data before that data is processed, and backpressure makes it wait. py-libp2p's line readers
+trust any length prefix and would accept half a gigabyte during a handshake. They also read byte by byte, at two event
+loop iterations per read, so `HandshakeLimit` reads ahead.
 """
 
 import struct
@@ -20,26 +20,29 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
 
 FRAME_S: Final = 0.000_15
-"""The cost of one frame of the muxer, or one record of the session under it."""
+"""The CPU cost of one muxer frame or one Noise record."""
 STREAM_S: Final = 0.002
 BYTE_S: Final = 1e-8
 BURST_S: Final = 0.1
-"""The time that may be spent at once after a pause."""
+"""The CPU time that may be spent in one burst."""
 CROWD_BURST_S: Final = 0.5
-"""The same for all neighbours together, since one lookup in the DHT asks some dozens; and for all strangers, since
-every newcomer is one until it has said who invited it, and dozens may start at the same moment."""
+"""The burst allowance of the shared budgets.
+
+A DHT lookup queries dozens of neighbors, and dozens of joining peers may start at once, each untrusted until it has
+presented its invitation.
+"""
 NEIGHBOURS_MAX: Final = 256
 
 HANDSHAKE_BYTES_MAX: Final = 16 * 1024
-"""Some ten times as much as handshake and negotiations take."""
+"""About ten times the size of the handshake and negotiations."""
 AHEAD_BYTES_MAX: Final = 16 * 1024
-"""The number of bytes that may be held before somebody asks for them."""
+"""The size of the read-ahead buffer."""
 GREETING: Final = b"\x13/multistream/1.0.0\n"
-"""The first bytes of every peer."""
+"""The first bytes that every peer sends."""
 
 
 class ProcessorBudget:
-    """The time of one processor that peers may use up together (a leaky bucket: ITU-T I.371, "GCRA")."""
+    """A budget for a share of one CPU, implemented as a leaky bucket (GCRA, ITU-T I.371)."""
 
     def __init__(self, share: float, burst_s: float = BURST_S) -> None:
         self._share = share
@@ -47,27 +50,27 @@ class ProcessorBudget:
         self._free_at = -inf
 
     def spend(self, cost_s: float, now: float) -> float:
-        """The seconds to wait before work that costs as many."""
+        """Charge `cost_s` of CPU time and return the number of seconds to wait before doing the work."""
         self._free_at = max(self._free_at, now - self._burst_s / self._share) + cost_s / self._share
         return max(0.0, self._free_at - now)
 
 
 class Pacing:
-    """Makes peers wait. Strangers share one budget; neighbours have one each, and a common one."""
+    """Throttles non-members. Untrusted peers share one budget; neighbors have individual budgets and a shared one."""
 
-    def __init__(self, settings: NetworkSettings, trust_of: TrustOf) -> None:
-        self._trust_of = trust_of
+    def __init__(self, settings: NetworkSettings, get_trust: TrustOf) -> None:
+        self._trust_of = get_trust
         self._strangers = ProcessorBudget(settings.strangers_share, CROWD_BURST_S)
         self._crowd = ProcessorBudget(settings.neighbours_share, CROWD_BURST_S)
         self._share = settings.neighbour_share
         self._neighbours = BoundedCache[PeerId, ProcessorBudget](NEIGHBOURS_MAX)
 
     def is_free(self, peer: PeerId) -> bool:
-        """Members never wait."""
+        """Return whether `peer` is a member. Members are never throttled."""
         return self._trust_of(peer) is Trust.MEMBER
 
     def wait_s(self, peer: PeerId, cost_s: float, now: float) -> float:
-        """The seconds to wait before a peer that is no member is read on."""
+        """Charge a non-member for `cost_s` and return the number of seconds to wait before reading more."""
         if self._trust_of(peer) is Trust.NEIGHBOUR:
             return max(self._budget_of(peer).spend(cost_s, now), self._crowd.spend(cost_s, now))
         return self._strangers.spend(cost_s, now)
@@ -77,7 +80,7 @@ class Pacing:
 
 
 def cost_of_frame(header: bytes) -> float:
-    """The cost of a frame of yamux, by its first twelve bytes."""
+    """Return the CPU cost of a yamux frame, based on its 12-byte header."""
     if len(header) != yamux.HEADER_SIZE:
         return FRAME_S
     flags: int = struct.unpack(yamux.YAMUX_HEADER_FORMAT, header)[2]
@@ -85,45 +88,45 @@ def cost_of_frame(header: bytes) -> float:
 
 
 class WrongNetworkKey(ConnectionClosedError):
-    """The other side has another key of a private network than we, or one of the two has none."""
+    """The peers have different private network keys, or only one of them has a key."""
 
 
-def rest_of_greeting(awaited: bytes, data: bytes, otherwise: str) -> bytes:
-    """The part of a greeting that is still to come after `data`. Raises WrongNetworkKey in the words of `otherwise`."""
-    if not awaited.startswith(data[: len(awaited)]):
-        raise WrongNetworkKey(otherwise)
-    return awaited[len(data) :]
+def rest_of_greeting(expected: bytes, data: bytes, error_message: str) -> bytes:
+    """Match `data` against `expected` and return the remainder. Raise WrongNetworkKey(error_message) on a mismatch."""
+    if not expected.startswith(data[: len(expected)]):
+        raise WrongNetworkKey(error_message)
+    return expected[len(data) :]
 
 
 class HandshakeLimit:
-    """Limits the bytes that a raw connection may bring before its handshake is done."""
+    """Limits the bytes read from a raw connection until its handshake is complete."""
 
-    def __init__(self, raw: IRawConnection, awaited: bytes = GREETING) -> None:
-        """The other side must begin with `awaited`; in private networks that can be seen further up alone."""
+    def __init__(self, raw: IRawConnection, expected: bytes = GREETING) -> None:
+        """The peer must start with `expected`. In a private network, this is checked after decryption instead."""
         self._raw = raw
-        self._awaited = awaited
+        self._awaited = expected
         self._left_bytes: float = HANDSHAKE_BYTES_MAX
         self._ahead = b""
         self._ended = False
         cast(Any, raw).read = self._read
 
     def lift(self) -> None:
-        """The connection stands: from now on the muxer says how much may come."""
+        """Remove the limit once the connection is established and the muxer's flow control applies."""
         self._left_bytes = inf
 
     async def _read(self, n: int | None = None) -> bytes:
         if not self._left_bytes:
-            raise ConnectionClosedError("an endless handshake")
+            raise ConnectionClosedError("the handshake exceeds the size limit")
         if not self._ahead and not self._ended:
             self._ahead = await type(self._raw).read(self._raw, max(n or 0, AHEAD_BYTES_MAX))
             if not self._ahead:
                 self._ended = True
-                await trio.lowlevel.checkpoint()  # who cut the connection has cancelled its reader, too
-        most = int(min(len(self._ahead) if n is None else n, self._left_bytes, len(self._ahead)))
-        data, self._ahead = self._ahead[:most], self._ahead[most:]
+                await trio.lowlevel.checkpoint()  # Aborting the connection also cancels its reader.
+        count = int(min(len(self._ahead) if n is None else n, self._left_bytes, len(self._ahead)))
+        data, self._ahead = self._ahead[:count], self._ahead[count:]
         self._left_bytes -= len(data)
         if self._awaited:
             self._awaited = rest_of_greeting(
-                self._awaited, data, "it has a network key (swarm.key) that we lack, or it is no peer at all"
+                self._awaited, data, "the remote host requires a network key (swarm.key) or is not a libp2p peer"
             )
         return data

@@ -1,8 +1,10 @@
-"""Private networks: who does not have the same key cannot even begin a handshake with us.
+"""Private networks, in which a peer without the pre-shared key cannot start a handshake.
 
-Kubo's own format and cipher, so that IPFS nodes can be in it: https://github.com/libp2p/specs/tree/master/pnet
-Each side sends a nonce of 24 bytes and then everything encrypted with XSalsa20. The library's own takes 8 bytes and
-Salsa20, which nobody else does. What this hides is who we are; secrecy and proof of identity are Noise's, above it.
+The format and cipher are Kubo's, so IPFS nodes can take part: https://github.com/libp2p/specs/tree/master/pnet
+
+Each side sends a 24-byte nonce and encrypts everything after it with XSalsa20. py-libp2p's implementation uses an
+8-byte nonce and Salsa20, which no other implementation supports. This layer only hides the peers' identities. Noise,
+above it, provides confidentiality and authentication.
 """
 
 import os
@@ -26,13 +28,13 @@ _QUARTERS: Final = (
 )
 
 
-HUNG_UP: Final = "it hung up at once: does it have the same network key (swarm.key)?"
+HUNG_UP: Final = "the peer closed the connection immediately; check that it has the same network key (swarm.key)"
 OTHER_NETWORK: Final = "another network key"
-"""The name under which it is counted."""
+"""The reason under which key mismatches are counted."""
 
 
 class PrivateConnection(RawConnection):
-    """Bytes over another raw connection, encrypted with the key of the network. One task reads, and one writes."""
+    """A raw connection encrypted with the network key. Supports one reader task and one writer task."""
 
     def __init__(self, conn: IRawConnection, key: bytes) -> None:
         super().__init__(conn, conn.is_initiator, conn.get_connection_type())
@@ -42,7 +44,7 @@ class PrivateConnection(RawConnection):
         self._awaited = GREETING
 
     async def write(self, data: bytes) -> None:
-        """The first bytes follow a nonce."""
+        """Encrypt and write `data`. The first write is preceded by the nonce."""
         start = b""
         if self._outbound is None:
             start = os.urandom(NONCE_BYTES)
@@ -50,7 +52,7 @@ class PrivateConnection(RawConnection):
         await super().write(start + self._outbound.encrypt(data))
 
     async def read(self, n: int | None = None) -> bytes:
-        """Raises WrongNetworkKey as soon as it can be known."""
+        """Read and decrypt. Raise WrongNetworkKey as soon as a key mismatch is detected."""
         if not self._awaited:
             return self._decrypt(await super().read(n))
         try:
@@ -61,7 +63,7 @@ class PrivateConnection(RawConnection):
             raise
         except (IOException, RawConnError):
             raise WrongNetworkKey(HUNG_UP) from None
-        self._awaited = rest_of_greeting(self._awaited, data, "it has another network key (swarm.key) than we")
+        self._awaited = rest_of_greeting(self._awaited, data, "the peer has a different network key (swarm.key)")
         return data
 
     def _decrypt(self, data: bytes) -> bytes:
@@ -76,12 +78,12 @@ class PrivateConnection(RawConnection):
                 raise WrongNetworkKey(HUNG_UP)
             nonce += data
             if nonce.startswith(GREETING):
-                raise WrongNetworkKey("it has no network key (swarm.key), and we have one")
+                raise WrongNetworkKey("the peer has no network key (swarm.key), but this machine has one")
         return bytes(nonce)
 
 
 def xsalsa20(key: bytes, nonce: bytes) -> Salsa20.Salsa20Cipher:
-    """Bernstein, "Extending the Salsa20 nonce", 2011."""
+    """Create an XSalsa20 cipher (Bernstein, "Extending the Salsa20 nonce", 2011)."""
     return Salsa20.new(key=_hsalsa20(key, nonce[:16]), nonce=nonce[16:])
 
 
@@ -96,11 +98,11 @@ def _hsalsa20(key: bytes, nonce: bytes) -> bytes:
     for _ in range(10):
         for quarter in _QUARTERS:
             _mix(state, *quarter)
-    return struct.pack("<8I", *(state[at] for at in (0, 5, 10, 15, 6, 7, 8, 9)))
+    return struct.pack("<8I", *(state[index] for index in (0, 5, 10, 15, 6, 7, 8, 9)))
 
 
 def _mix(state: list[int], a: int, b: int, c: int, d: int) -> None:
-    """The quarter round of Salsa20."""
-    for target, one, other, bits in ((b, a, d, 7), (c, b, a, 9), (d, c, b, 13), (a, d, c, 18)):
-        total = (state[one] + state[other]) & _WORD
+    """Apply the Salsa20 quarter round."""
+    for target, left, right, bits in ((b, a, d, 7), (c, b, a, 9), (d, c, b, 13), (a, d, c, 18)):
+        total = (state[left] + state[right]) & _WORD
         state[target] ^= (total << bits | total >> 32 - bits) & _WORD

@@ -1,7 +1,7 @@
-"""WebSocket: a way to peers behind a web server, and through networks that let nothing but the web pass.
+"""The WebSocket transport, for peers behind a reverse proxy and networks that allow only web traffic.
 
-Written on wsproto, since the library's own needs two tasks for each connection, and dies of some of what others send.
-Handshake and muxer run over it as over TCP: a web server in between sees no more than any router does.
+It is built on wsproto because py-libp2p's transport needs two tasks per connection and crashes on some malformed input.
+The handshake and muxer run over it as over TCP, so a proxy sees no more than a router does.
 """
 
 import ssl
@@ -34,9 +34,12 @@ from coterie.network.transport.listening import Greet
 
 READ_BYTES: Final = 16 * 1024
 PINGS_MAX: Final = 64
-"""The pings in a row, with no word of the protocol between them."""
+"""The maximum number of consecutive pings without any data."""
 MESSAGE_BYTES_MIN: Final = 12
-"""The least mean size after `CRUMBS_MAX`: each costs us as much as kilobytes, and no muxer's frame is smaller."""
+"""The minimum average message size after `SMALL_MESSAGES_MAX` messages.
+
+Each message costs as much as several kilobytes of data, and no muxer frame is smaller.
+"""
 CRUMBS_MAX: Final = 64
 CLOSE_TIMEOUT_S: Final = 1.0
 
@@ -45,7 +48,7 @@ MakeListener = Callable[[Greet], IListener]
 
 
 class WebSocket(ReadWriteCloser):
-    """Stands in for a socket in the handshake. One task reads, and one at a time writes."""
+    """A WebSocket used in place of a socket. Supports one reader task; writes are serialized."""
 
     def __init__(self, stream: ByteStream, side: ConnectionType) -> None:
         self.stream = stream
@@ -54,37 +57,37 @@ class WebSocket(ReadWriteCloser):
         self._unread = bytearray()
         self._pings = 0
         self.messages = 0
-        """The number of messages; they are paid for like frames of the muxer."""
+        """The number of messages received. Each is charged like a muxer frame."""
         self._payload_bytes = 0
         self._over = False
         self._agreed = False
         self._remote = remote_address(stream.transport_stream if isinstance(stream, trio.SSLStream) else stream)
 
     async def agree(self) -> None:
-        """Waits for the request of a client, and agrees. Raises ConnectionClosedError."""
+        """Wait for a client's upgrade request and accept it. Raise ConnectionClosedError on failure."""
         while not self._agreed:
             await self._receive()
 
     async def request(self, host: str, path: str = "/") -> None:
-        """Asks a server to change to this protocol. Raises ConnectionClosedError."""
+        """Send an upgrade request and wait for the response. Raise ConnectionClosedError on failure."""
         await self._send(Request(host=host, target=path))
         while not self._agreed:
             await self._receive()
 
     async def read(self, n: int | None = None) -> bytes:
-        """Reads `n` bytes at most; none at the end."""
+        """Read up to `n` bytes. Return empty bytes at EOF."""
         while not self._unread and not self._over:
             await self._receive()
-        taken = bytes(self._unread[:n])
+        data = bytes(self._unread[:n])
         del self._unread[:n]
-        return taken
+        return data
 
     async def write(self, data: bytes) -> None:
-        """Sends a message. Raises ConnectionClosedError."""
+        """Send a binary message. Raise ConnectionClosedError on failure."""
         await self._send(BytesMessage(data=data))
 
     async def close(self) -> None:
-        """Says so, and does not wait for an answer."""
+        """Send a close frame and close the stream without waiting for a reply."""
         with trio.move_on_after(CLOSE_TIMEOUT_S):
             if not self._over and self._agreed:
                 self._over = True
@@ -93,7 +96,7 @@ class WebSocket(ReadWriteCloser):
         await trio.aclose_forcefully(self.stream)
 
     def get_remote_address(self) -> tuple[str, int] | None:
-        """The address of the peer, or of the web server before it."""
+        """Return the address of the peer or its reverse proxy."""
         return self._remote
 
     async def _receive(self) -> None:
@@ -103,12 +106,12 @@ class WebSocket(ReadWriteCloser):
             for event in self._protocol.events():
                 await self._handle(event)
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError, UnicodeError) as error:
-            self._over = True  # wsproto decodes the headers of a request without looking at them first
+            self._over = True  # UnicodeError: wsproto decodes request headers without validating them.
             raise ConnectionClosedError(f"WebSocket: {error}") from error
         if not data:
             self._over = True
         if self._over and not self._agreed:
-            raise ConnectionClosedError("the other side does not speak WebSocket there")
+            raise ConnectionClosedError("the remote host does not support WebSocket at this address")
 
     async def _handle(self, event: Event) -> None:
         match event:
@@ -124,12 +127,12 @@ class WebSocket(ReadWriteCloser):
             case Ping():
                 self._pings += 1
                 if self._pings > PINGS_MAX:
-                    raise RemoteProtocolError("nothing but pings")
+                    raise RemoteProtocolError("too many consecutive pings")
                 await self._send(event.response())
             case CloseConnection() | RejectConnection():
                 self._over = True
             case TextMessage():
-                raise RemoteProtocolError("text, where bytes should be")
+                raise RemoteProtocolError("unexpected text message")
             case _:
                 pass
 
@@ -137,7 +140,7 @@ class WebSocket(ReadWriteCloser):
         self.messages += 1
         self._payload_bytes += payload_bytes
         if self.messages > CRUMBS_MAX and self._payload_bytes < self.messages * MESSAGE_BYTES_MIN:
-            raise RemoteProtocolError("crumbs")
+            raise RemoteProtocolError("too many small messages")
 
     async def _send(self, event: Event) -> None:
         async with self._writing:
@@ -148,7 +151,7 @@ class WebSocket(ReadWriteCloser):
 
 
 async def accept(stream: trio.SocketStream) -> WebSocket:
-    """The server's side of a new connection. Raises ConnectionClosedError."""
+    """Run the server side of the WebSocket handshake. Raise ConnectionClosedError on failure."""
     socket = WebSocket(stream, ConnectionType.SERVER)
     await socket.agree()
     return socket
@@ -164,34 +167,35 @@ async def _secured(stream: trio.SocketStream, host: str) -> trio.SSLStream[trio.
 
 
 class WebSocketTransport(ITransport):
-    """`/ip4/192.0.2.7/tcp/80/ws`, and with TLS `/dns4/ci.example.com/tcp/443/wss` or `.../tls/ws`."""
+    """The transport for `/ip4/192.0.2.7/tcp/80/ws` and, with TLS, `/dns4/ci.example.com/tcp/443/wss` or
+    `.../tls/ws`.
+    """
 
     def __init__(self, listener: MakeListener) -> None:
         self._listener = listener
 
     async def dial(self, maddr: Multiaddr) -> RawConnection:
-        """Raises ConnectionClosedError and OSError."""
+        """Connect to `maddr`. Raise ConnectionClosedError or OSError on failure."""
         _, host, _, port, *rest = parts_of(str(maddr))
         stream = await trio.open_tcp_stream(host, int(port))
         try:
             secure = rest[0] in ("wss", "tls")
             socket = WebSocket(await _secured(stream, host) if secure else stream, ConnectionType.CLIENT)
             await socket.request(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-        except BaseException:  # also when cancelled: the socket is nobody's yet
+        except BaseException:  # Includes cancellation: the caller does not own the socket yet.
             await trio.aclose_forcefully(stream)
             raise
         return RawConnection(socket, initiator=True)
 
     def create_listener(self, handler_function: THandler) -> IListener:
-        """Makes a listener of ours, which calls `accept` for each connection."""
+        """Create a listener that calls `accept` for each connection."""
         return self._listener(handler_function)
 
     def protocols(self) -> list[str]:
-        """The ends of the addresses that are its own."""
+        """Return the multiaddr protocols that this transport handles."""
         return ["ws", "wss"]
 
     def can_dial(self, maddr: Multiaddr) -> bool:
-        """Is it one of them?"""
         return bool({"ws", "wss"} & {protocol.name for protocol in maddr.protocols()})
 
     can_listen = can_dial

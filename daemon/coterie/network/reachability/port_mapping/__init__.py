@@ -1,1 +1,1 @@
-"""Asks the gateway to forward this peer's port, by PCP, NAT-PMP or UPnP."""
+"""Port mapping on the gateway through PCP, NAT-PMP or UPnP."""

@@ -1,6 +1,6 @@
-"""Keeps one port forwarded to us while the network stands, wherever this machine moves.
+"""Maintains a port mapping on the current gateway while the network is running.
 
-A gateway that has lost its mappings says so to everybody around, at once and unasked: `hear_restarts` listens.
+A gateway that loses its mappings multicasts an announcement, which `listen_for_restarts` receives.
 """
 
 import socket as stdlib_socket
@@ -42,18 +42,18 @@ CLIENT_PORT: Final = 5350
 
 
 def all_mappers(gateway: DefaultGateway, settings: NetworkSettings, rng: Random, secret: bytes) -> tuple[Mapper, ...]:
-    """The protocols, in the order in which they are tried. `secret` is this peer's, and the same after a restart."""
-    patience_s = settings.gateway_patience_s
+    """Return the mappers in the order in which to try them. `secret` must be stable across restarts."""
+    timeout_s = settings.gateway_patience_s
     return (
-        PcpMapper(gateway.host, patience_s, rng, secret),
-        NatPmpMapper(gateway.host, patience_s, rng),
-        UpnpMapper(gateway.own_host, 2 * patience_s, rng),  # it first has to find the gateway, and makes four requests
+        PcpMapper(gateway.host, timeout_s, rng, secret),
+        NatPmpMapper(gateway.host, timeout_s, rng),
+        UpnpMapper(gateway.own_host, 2 * timeout_s, rng),  # Needs discovery plus four requests.
     )
 
 
 @dataclass(frozen=True, slots=True)
 class OpenPort:
-    """A port that is forwarded, until `ends_at` if nothing renews it. Times are of trio's clock."""
+    """A port mapping that expires at `ends_at` unless renewed. Times use trio's clock."""
 
     protocol: MappingProtocol
     forwarded: Forwarded
@@ -61,13 +61,13 @@ class OpenPort:
     ends_at: float
 
     def is_known_to(self, epoch_s: int, now: float) -> bool:
-        """Does a gateway that tells this epoch still have the mapping?"""
-        told_s = self.forwarded.epoch_s
-        return told_s is None or Epoch(told_s, self.since).continues_in(Epoch(epoch_s, now))
+        """Return whether a gateway that reports `epoch_s` still has the mapping."""
+        initial_epoch_s = self.forwarded.epoch_s
+        return initial_epoch_s is None or Epoch(initial_epoch_s, self.since).continues_in(Epoch(epoch_s, now))
 
 
 class PortForwarding:
-    """A part of the network. Stays with the first protocol that works, and tries all again when it no longer does."""
+    """The network component for port mapping. Uses the first protocol that works, and retries all when it fails."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class PortForwarding:
         mappers: Callable[[DefaultGateway], Sequence[Mapper]],
         find_gateway: Callable[[], DefaultGateway | None] = default_gateway,
     ) -> None:
-        """`bound` gives the multiaddrs that are listened on."""
+        """`bound` returns the listen addresses."""
         self._settings = settings
         self._addresses = addresses
         self._bound = bound
@@ -91,15 +91,15 @@ class PortForwarding:
         self._restarted = trio.Event()
 
     def report(self) -> MappingReport:
-        """The port outside, or why there is none."""
+        """Report the external port, or the reason why there is none."""
         gateway = str(self._gateway.host) if self._gateway else None
         if self._open is None:
             return MappingReport(gateway, None, None, None, self._refusal)
-        outside = f"{self._open.forwarded.host}:{self._open.forwarded.outside_port}"
-        return MappingReport(gateway, self._open.protocol, outside, round(self._left_s(), 3), "")
+        external = f"{self._open.forwarded.host}:{self._open.forwarded.outside_port}"
+        return MappingReport(gateway, self._open.protocol, external, round(self._left_s(), 3), "")
 
     async def run(self) -> None:
-        """Forwards, and begins anew wherever this machine comes to."""
+        """Maintain the mapping until cancelled, starting over whenever the gateway changes."""
         while True:
             self._gateway = gateway = self._find_gateway()
             self._refusal = ""
@@ -110,7 +110,7 @@ class PortForwarding:
                 nursery.cancel_scope.cancel()
 
     async def _ask(self, gateway: DefaultGateway) -> None:
-        """Asks until cancelled; returns at once where there is nothing to ask for."""
+        """Maintain a mapping on `gateway` until cancelled. Return immediately if there is no port to map."""
         port = forwardable_port(self._bound(), gateway)
         if isinstance(port, str):
             self._refusal = port
@@ -119,95 +119,96 @@ class PortForwarding:
             nursery.start_soon(hear_restarts, gateway, self._hear)
             while True:
                 mappers = self._mappers(gateway)
-                self._refusal = "; ".join([f"{each.protocol} {await self._forward_by(each, port)}" for each in mappers])
+                self._refusal = "; ".join(
+                    [f"{mapper.protocol} {await self._forward_by(mapper, port)}" for mapper in mappers]
+                )
                 log.info("port mapping failed", gateway=str(gateway.host), reason=self._refusal)
                 await self._until_restart(self._settings.gateway_retry_s)
 
     async def _forward_by(self, mapper: Mapper, port: int) -> str:
-        """Keeps the port forwarded by this protocol until the gateway no longer does so; then returns the reason."""
-        wanted = port
+        """Create and renew a mapping with `mapper` until that fails, then return the reason."""
+        external_port = port
         try:
             while True:
                 try:
-                    forwarded = usable(await mapper.forward(port, wanted, self._settings.mapping_lifetime_s))
+                    mapping = usable(await mapper.forward(port, external_port, self._settings.mapping_lifetime_s))
                 except NotForwarded as error:
                     if self._left_s() <= RENEWAL_INTERVAL_S_MIN:
                         return str(error)
                 else:
-                    self._opened(mapper.protocol, forwarded)
-                    wanted = forwarded.outside_port
+                    self._opened(mapper.protocol, mapping)
+                    external_port = mapping.outside_port
                 await self._until_restart(renewal_in_s(self._left_s(), self._rng))
         finally:
             await self._end(mapper)
 
-    def _opened(self, protocol: MappingProtocol, forwarded: Forwarded) -> None:
-        now, before = trio.current_time(), self._open
-        lifetime_s = min(forwarded.lifetime_s, self._settings.mapping_lifetime_s)
-        self._open = OpenPort(protocol, forwarded, now, now + lifetime_s)
-        outside = f"/ip4/{forwarded.host}/tcp/{forwarded.outside_port}"
-        self._addresses.put("mapped", (outside,), f"by {protocol}")
-        if before is None or before.forwarded.outside_port != forwarded.outside_port:
-            log.info("port mapped", address=outside, protocol=protocol)
+    def _opened(self, protocol: MappingProtocol, mapping: Forwarded) -> None:
+        now, previous = trio.current_time(), self._open
+        lifetime_s = min(mapping.lifetime_s, self._settings.mapping_lifetime_s)
+        self._open = OpenPort(protocol, mapping, now, now + lifetime_s)
+        external = f"/ip4/{mapping.host}/tcp/{mapping.outside_port}"
+        self._addresses.put("mapped", (external,), f"by {protocol}")
+        if previous is None or previous.forwarded.outside_port != mapping.outside_port:
+            log.info("port mapped", address=external, protocol=protocol)
 
     def _left_s(self) -> float:
         return self._open.ends_at - trio.current_time() if self._open else 0.0
 
     async def _end(self, mapper: Mapper) -> None:
-        """Takes back what stands, if anything does, and if that can be done in a moment."""
-        before, self._open = self._open, None
+        """Remove the current mapping, if any, within `mapping_removal_s`."""
+        previous, self._open = self._open, None
         self._addresses.put("mapped", ())
-        if before is not None:
+        if previous is not None:
             with trio.move_on_after(self._settings.mapping_removal_s, shield=True), suppress(NotForwarded):
-                await mapper.end(before.forwarded)
+                await mapper.end(previous.forwarded)
 
     def _hear(self, epoch_s: int) -> None:
-        """The gateway announces itself."""
+        """Handle an epoch announcement from the gateway."""
         if self._open is None or not self._open.is_known_to(epoch_s, trio.current_time()):
             self._restarted.set()
 
     async def _until_restart(self, wait_s: float) -> None:
-        """Waits until the gateway restarts, for `wait_s` at most."""
+        """Wait up to `wait_s` for the gateway to restart."""
         self._restarted = trio.Event()
         with trio.move_on_after(wait_s):
             await self._restarted.wait()
 
 
-def usable(forwarded: Forwarded) -> Forwarded:
-    """Returns it if others can dial it. Raises NotForwarded: a router whose line is down may call itself 0.0.0.0."""
-    if forwarded.host.is_unspecified or forwarded.host.is_multicast or forwarded.host.is_loopback:
-        raise NotForwarded("is of no use: the router has no address outside")
-    if not (forwarded.outside_port and forwarded.lifetime_s):
-        raise NotForwarded("is of no use: the router opens no port, and says that it does")
-    return forwarded
+def usable(mapping: Forwarded) -> Forwarded:
+    """Return `mapping` if it is dialable, or raise PortMappingError. An offline router may report 0.0.0.0."""
+    if mapping.host.is_unspecified or mapping.host.is_multicast or mapping.host.is_loopback:
+        raise NotForwarded("failed: the router has no external address")
+    if not (mapping.outside_port and mapping.lifetime_s):
+        raise NotForwarded("failed: the router reported success but mapped no port")
+    return mapping
 
 
 def forwardable_port(bound: Sequence[str], gateway: DefaultGateway) -> int | str:
-    """The first TCP port that can be reached from the gateway; a text if there is none, or no need."""
+    """Return the first TCP port reachable from the gateway, or the reason why no port is mapped."""
     if gateway.own_host.is_global:
-        return "this machine needs no forwarded port: it has a public address"
-    for protocol, host, transport, port, *more in map(parts_of, bound):
-        if (protocol, transport) == ("ip4", "tcp") and host in ("0.0.0.0", str(gateway.own_host)) and not more:
+        return "port mapping is not needed: this machine has a public address"
+    for protocol, host, transport, port, *suffix in map(parts_of, bound):
+        if (protocol, transport) == ("ip4", "tcp") and host in ("0.0.0.0", str(gateway.own_host)) and not suffix:
             return int(port)
-    return "this peer does not listen on the side of the router"
+    return "this peer does not listen on the interface that leads to the router"
 
 
 def port_forwarding(node: Node) -> PortForwarding:
-    """The part, of this node."""
-    part = PortForwarding(
+    service = PortForwarding(
         node.settings,
         node.addresses,
         lambda: list(map(str, node.host.get_transport_addrs())),
         node.rng,
         lambda gateway: all_mappers(gateway, node.settings, node.rng, node.secret),
     )
-    node.reporters.mapping = part.report
-    return part
+    node.reporters.mapping = service.report
+    return service
 
 
-async def hear_restarts(gateway: DefaultGateway, heard: Callable[[int], None]) -> None:
-    """Calls `heard` with each epoch that `gateway` announces by PCP or NAT-PMP, until cancelled.
+async def hear_restarts(gateway: DefaultGateway, on_epoch: Callable[[int], None]) -> None:
+    """Call `on_epoch` with each epoch that `gateway` announces through PCP or NAT-PMP, until cancelled.
 
-    Where another program has the port for itself, returns: then a restart is noticed at the next renewal.
+    Return if another program has bound the port exclusively. A restart is then detected at the next renewal.
     """
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as socket:
         socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_REUSEADDR, 1)
@@ -222,17 +223,17 @@ async def hear_restarts(gateway: DefaultGateway, heard: Callable[[int], None]) -
         while True:
             data, sender = await socket.recvfrom(ANSWER_BYTES_MAX + 1)
             if sender[0] == str(gateway.host) and (epoch_s := _epoch_untrusted(data)) is not None:
-                heard(epoch_s)
+                on_epoch(epoch_s)
 
 
 def _epoch_untrusted(data: bytes) -> int | None:
-    """Reads the epoch of an announcement by either protocol; None for what is none."""
+    """Return the epoch of a PCP or NAT-PMP announcement, or None if `data` is neither."""
     try:
         return decode_announcement_untrusted(data)
     except BadMessage:
         pass
     try:
-        outside = decode_address_answer_untrusted(data)
+        external = decode_address_answer_untrusted(data)
     except BadMessage:
         return None
-    return None if isinstance(outside, MappingRefused) else outside.epoch_s
+    return None if isinstance(external, MappingRefused) else external.epoch_s

@@ -1,4 +1,4 @@
-"""The common part of the protocols for mapping ports: their interface, and how and when a gateway is asked."""
+"""The interface, transport and retry timing shared by the port mapping protocols."""
 
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import asynccontextmanager
@@ -17,9 +17,9 @@ from coterie_protocols.errors import BadMessage
 log = structlog.get_logger(__name__)
 
 UDP_PORT: Final = 5351
-"""The port on which gateways listen for PCP and for NAT-PMP alike (RFC 6887, section 19.4)."""
+"""The gateway's port for both PCP and NAT-PMP (RFC 6887, section 19.4)."""
 ANSWER_BYTES_MAX: Final = 1100
-"""The longest answer of PCP (RFC 6887, section 7); those of NAT-PMP are shorter."""
+"""The maximum size of a PCP response (RFC 6887, section 7). NAT-PMP responses are shorter."""
 
 Answer = TypeVar("Answer")
 
@@ -29,9 +29,9 @@ RENEWAL_INTERVAL_S_MIN: Final = 4.0
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """Connections to `host`:`outside_port` reach our TCP `port`, for `lifetime_s` from the answer on.
+    """A mapping from `host`:`external_port` to the local TCP `port`, valid for `lifetime_s` after the response.
 
-    `epoch_s` is how long the gateway has known its mappings; None where its protocol does not tell.
+    `epoch_s` is the age of the gateway's mapping table, or None if the protocol does not report it.
     """
 
     port: int
@@ -43,35 +43,38 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class MappingRefused:
-    """The gateway will not. `reason` follows "the router"."""
+    """An error response from the gateway. `reason` completes a sentence that starts with "the router"."""
 
     reason: str
 
 
 class NotForwarded(Exception):
-    """The gateway forwards nothing by this protocol. The text, which follows its name, says why."""
+    """Port mapping failed. The message completes a sentence that starts with the protocol name."""
 
 
 class Mapper(Protocol):
-    """Speaks a protocol with a gateway."""
+    """A client for one port mapping protocol."""
 
     @property
     def protocol(self) -> MappingProtocol:
-        """The name of the protocol."""
+        """The protocol name."""
         ...
 
-    async def forward(self, port: int, wanted_port: int, lifetime_s: int) -> Forwarded:
-        """Has our TCP `port` forwarded, or renews that; `wanted_port` is a wish. Raises NotForwarded."""
+    async def forward(self, port: int, suggested_port: int, lifetime_s: int) -> Forwarded:
+        """Create or renew a mapping for the TCP `port`. Raise PortMappingError on failure.
+
+        The gateway may assign an external port other than `suggested_port`.
+        """
         ...
 
-    async def end(self, forwarded: Forwarded) -> None:
-        """Takes it back. Raises NotForwarded if the gateway does not confirm."""
+    async def end(self, mapping: Forwarded) -> None:
+        """Delete the mapping. Raise PortMappingError if the gateway does not confirm."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class GatewayLine:
-    """A socket to which the gateway alone can send. `own_host` is our address on its side."""
+    """A UDP socket connected to the gateway. `local_host` is its source address."""
 
     own_host: IPv4Address
     _socket: trio.socket.SocketType
@@ -79,15 +82,18 @@ class GatewayLine:
     async def ask(
         self, request: bytes, decode_untrusted: Callable[[bytes], Answer | MappingRefused], waits_s: Iterable[float]
     ) -> Answer:
-        """The first answer that `decode_untrusted` takes, asking again after each of `waits_s`. Raises NotForwarded."""
+        """Send `request`, retransmitting after each of `waits_s`, and return the first valid response.
+
+        Raise PortMappingError on rejection or timeout.
+        """
         for wait_s in waits_s:
             await self._socket.send(request)
             with trio.move_on_after(wait_s):
-                answer = await self._answer(decode_untrusted)
-                if isinstance(answer, MappingRefused):
-                    raise NotForwarded(f"is refused: the router {answer.reason}")
-                return answer
-        raise NotForwarded("gets no answer")
+                response = await self._answer(decode_untrusted)
+                if isinstance(response, MappingRefused):
+                    raise NotForwarded(f"failed: the router {response.reason}")
+                return response
+        raise NotForwarded("timed out")
 
     async def _answer(self, decode_untrusted: Callable[[bytes], Answer | MappingRefused]) -> Answer | MappingRefused:
         while True:
@@ -100,51 +106,51 @@ class GatewayLine:
 
 @asynccontextmanager
 async def line_to(gateway: IPv4Address) -> AsyncGenerator[GatewayLine]:
-    """A line while the block runs, in which NotForwarded is raised if the gateway is out of reach or not listening."""
+    """Open a socket to `gateway`. Socket errors within the context are raised as PortMappingError."""
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as socket:
         try:
             await socket.connect((str(gateway), UDP_PORT))
             yield GatewayLine(IPv4Address(socket.getsockname()[0]), socket)
         except ConnectionRefusedError:
-            raise NotForwarded("is not spoken there") from None
+            raise NotForwarded("is not supported by the router") from None
         except OSError as error:
-            raise NotForwarded(f"cannot be sent: {error.strerror}") from error
+            raise NotForwarded(f"request could not be sent: {error.strerror}") from error
 
 
-def retransmissions(first_s: float, patience_s: float, rng: Random) -> Generator[float]:
-    """The waits for an answer after each request: each time twice as long, `patience_s` in all.
+def retransmissions(first_s: float, timeout_s: float, rng: Random) -> Generator[float]:
+    """Yield the timeout for each retransmission, doubling each time, for a total of `timeout_s`.
 
-    Of RFC 6886, section 3.1, and RFC 6887, section 8.1.1, whose jitter of a tenth NAT-PMP does no harm.
+    See RFC 6886, section 3.1, and RFC 6887, section 8.1.1. The 10% jitter that PCP requires is harmless for NAT-PMP.
     """
     wait_s = first_s
-    while patience_s > 0:
-        jittered_s = min(wait_s * rng.uniform(0.9, 1.1), patience_s)
+    while timeout_s > 0:
+        jittered_s = min(wait_s * rng.uniform(0.9, 1.1), timeout_s)
         yield jittered_s
-        patience_s -= jittered_s
+        timeout_s -= jittered_s
         wait_s = increase_backoff(wait_s, first_s)
 
 
-def renewal_in_s(left_s: float, rng: Random) -> float:
-    """The time until the renewal of a mapping that is good for another `left_s`: between a half and five eighths of it.
+def renewal_in_s(remaining_s: float, rng: Random) -> float:
+    """Return the delay before renewing a mapping: between 1/2 and 5/8 of its remaining lifetime.
 
-    Asked again after each failure this gives the series of RFC 6887, section 11.2.1: 1/2, 3/4, 7/8 and so on.
+    Calling this again after each failure gives the series of RFC 6887, section 11.2.1: 1/2, 3/4, 7/8 and so on.
     """
-    return max(RENEWAL_INTERVAL_S_MIN, left_s * rng.uniform(1 / 2, 5 / 8))
+    return max(RENEWAL_INTERVAL_S_MIN, remaining_s * rng.uniform(1 / 2, 5 / 8))
 
 
 @dataclass(frozen=True, slots=True)
 class Epoch:
-    """The time for which a gateway has known its mappings (`told_s`), as it said at `at` of a monotonic clock."""
+    """The age of a gateway's mapping table (`reported_s`), received at the monotonic time `at`."""
 
     told_s: int
     at: float
 
     def continues_in(self, later: "Epoch") -> bool:
-        """Has the gateway kept its mappings since? Two seconds and a sixteenth of the time are forgiven to its clock.
+        """Return whether the gateway has kept its mappings, allowing for clock drift of 2 s plus 1/16.
 
-        The rule of RFC 6887, section 8.5, which is a little stricter than NAT-PMP's (RFC 6886, section 3.6).
+        This is the rule of RFC 6887, section 8.5, which is slightly stricter than NAT-PMP's (RFC 6886, section 3.6).
         """
         if later.told_s < self.told_s - 1:
             return False
-        ours_s, theirs_s = later.at - self.at, later.told_s - self.told_s
-        return ours_s + 2 >= theirs_s * 15 / 16 and theirs_s + 2 >= ours_s * 15 / 16
+        client_delta_s, server_delta_s = later.at - self.at, later.told_s - self.told_s
+        return client_delta_s + 2 >= server_delta_s * 15 / 16 and server_delta_s + 2 >= client_delta_s * 15 / 16

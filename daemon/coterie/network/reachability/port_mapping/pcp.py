@@ -1,4 +1,4 @@
-"""PCP, the Port Control Protocol (RFC 6887), for forwarding TCP ports over IPv4."""
+"""A PCP (Port Control Protocol, RFC 6887) client for TCP ports over IPv4."""
 
 import hmac
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from coterie.network.report import MappingProtocol
 from coterie_protocols.errors import BadMessage
 
 FIRST_WAIT_S: Final = 3.0
-"""Section 8.1.1."""
+"""The initial retransmission timeout (section 8.1.1)."""
 _VERSION: Final = 2
 _NONCE_BYTES: Final = 12
 _ANNOUNCE: Final = 0
@@ -26,30 +26,30 @@ _MAP: Final = 1
 _IS_ANSWER: Final = 0x80
 _TCP: Final = 6
 _REQUEST: Final = Struct("!BBHI16s")
-"""Version, opcode, reserved, lifetime, our address (section 7.1)."""
+"""Version, opcode, reserved, lifetime, client address (section 7.1)."""
 _ANSWER: Final = Struct("!BBxBII12x")
 """Version, opcode, result, lifetime, epoch (section 7.2)."""
 _MAPPING: Final = Struct("!12sB3xHH16s")
-"""Nonce, transport, port inside, port outside, address outside (section 11.1)."""
+"""Nonce, protocol, internal port, external port, external address (section 11.1)."""
 _REASONS: Final = {
-    1: "speaks another version of PCP",
-    2: "does not allow that",
-    3: "did not understand the request",
-    4: "cannot forward ports",
-    7: "has trouble with its own network",
-    8: "has no room for more",
-    10: "forwards no more ports for this machine",
-    11: "cannot give that port",
-    12: "sees another gateway between itself and this machine",
+    1: "uses a different version of PCP",
+    2: "denied the request",
+    3: "rejected the request as malformed",
+    4: "does not support port mapping",
+    7: "reports a network failure",
+    8: "is out of resources",
+    10: "allows no more mappings for this machine",
+    11: "cannot provide the requested port",
+    12: "detected another NAT between itself and this machine",
 }
-"""The result codes of section 7.4 that concern a mapping."""
+"""The result codes of section 7.4 that apply to mappings."""
 
 
 @dataclass(frozen=True, slots=True)
 class MapRequest:
-    """Asks that `port` of `own_host` be forwarded. `nonce` names the mapping until its end, also when it is renewed.
+    """A request to map `port` of `local_host`. `nonce` identifies the mapping across renewals.
 
-    `wanted_port` is the one outside that we would like; `lifetime_s` 0 ends the mapping.
+    `suggested_port` is the preferred external port. A `lifetime_s` of 0 deletes the mapping.
     """
 
     own_host: IPv4Address
@@ -60,55 +60,55 @@ class MapRequest:
 
 
 def encode_map(request: MapRequest) -> bytes:
-    """The datagram of section 11.1."""
-    head = _REQUEST.pack(_VERSION, _MAP, 0, request.lifetime_s, _as_ipv6(request.own_host))
-    anywhere = _as_ipv6(IPv4Address(0))
-    return head + _MAPPING.pack(request.nonce, _TCP, request.port, request.wanted_port, anywhere)
+    """Encode a MAP request (section 11.1)."""
+    header = _REQUEST.pack(_VERSION, _MAP, 0, request.lifetime_s, _as_ipv6(request.own_host))
+    unspecified = _as_ipv6(IPv4Address(0))
+    return header + _MAPPING.pack(request.nonce, _TCP, request.port, request.wanted_port, unspecified)
 
 
 def decode_map_answer_untrusted(data: bytes, request: MapRequest) -> Forwarded | MappingRefused:
-    """The answer to `request`. Raises BadMessage for all that is none."""
+    """Decode the response to `request`. Raise BadMessage for any other datagram."""
     if len(data) >= 2 and data[0] != _VERSION and data[1] & _IS_ANSWER:
-        return MappingRefused("does not speak PCP")  # NAT-PMP gateways answer in version 0 (appendix A)
+        return MappingRefused("does not support PCP")  # NAT-PMP gateways respond with version 0 (appendix A).
     result, lifetime_s, epoch_s = _head_untrusted(data, _MAP)
     if len(data) < _ANSWER.size + _MAPPING.size:
-        raise BadMessage("a PCP answer without a mapping")
-    nonce, transport, port, outside_port, outside = _MAPPING.unpack_from(data, _ANSWER.size)
+        raise BadMessage("the PCP response contains no mapping")
+    nonce, transport, port, external_port, external = _MAPPING.unpack_from(data, _ANSWER.size)
     if (nonce, transport, port) != (request.nonce, _TCP, request.port):
-        raise BadMessage("a PCP answer to another request")
+        raise BadMessage("the PCP response does not match the request")
     if result:
-        return MappingRefused(_REASONS.get(result, f"says PCP error {result}"))
-    host = IPv6Address(outside).ipv4_mapped
+        return MappingRefused(_REASONS.get(result, f"returned PCP error {result}"))
+    host = IPv6Address(external).ipv4_mapped
     if host is None:
-        raise BadMessage("a PCP mapping to an IPv6 address")
-    return Forwarded(port, host, outside_port, lifetime_s, epoch_s)
+        raise BadMessage("the PCP mapping has an IPv6 external address")
+    return Forwarded(port, host, external_port, lifetime_s, epoch_s)
 
 
 def decode_announcement_untrusted(data: bytes) -> int:
-    """The epoch that a gateway tells unasked when it has restarted (section 14.1). Raises BadMessage."""
+    """Return the epoch that a gateway announces after a restart (section 14.1). Raise BadMessage if invalid."""
     return _head_untrusted(data, _ANNOUNCE)[2]
 
 
 def _head_untrusted(data: bytes, opcode: int) -> tuple[int, int, int]:
-    """Result, lifetime and epoch."""
+    """Return the result code, the lifetime and the epoch."""
     if not _ANSWER.size <= len(data) <= ANSWER_BYTES_MAX:
-        raise BadMessage("a PCP answer of a wrong size")
+        raise BadMessage("the PCP response has the wrong size")
     version, kind, result, lifetime_s, epoch_s = _ANSWER.unpack_from(data)
     if (version, kind) != (_VERSION, _IS_ANSWER | opcode):
-        raise BadMessage("no PCP answer of that kind")
+        raise BadMessage("unexpected PCP version or opcode")
     return result, lifetime_s, epoch_s
 
 
 def _as_ipv6(address: IPv4Address) -> bytes:
-    """::ffff:a.b.c.d, which is how PCP writes IPv4 addresses (section 5)."""
+    """Encode `address` as ::ffff:a.b.c.d, the form that PCP uses for IPv4 (section 5)."""
     return bytes(10) + b"\xff\xff" + address.packed
 
 
 @dataclass(slots=True)
 class PcpMapper:
-    """Speaks PCP with `gateway`, which may take `patience_s` over each answer.
+    """A PCP client for `gateway` that waits up to `timeout_s` for each response.
 
-    `secret` is the same after a restart. Whoever knows the nonce of a mapping may renew it or end it, and nobody else.
+    `secret` must be stable across restarts, because renewing or deleting a mapping requires its nonce.
     """
 
     gateway: IPv4Address
@@ -118,20 +118,21 @@ class PcpMapper:
 
     @property
     def protocol(self) -> MappingProtocol:
-        """The name of the protocol."""
         return "PCP"
 
-    async def forward(self, port: int, wanted_port: int, lifetime_s: int) -> Forwarded:
+    async def forward(self, port: int, suggested_port: int, lifetime_s: int) -> Forwarded:
         """See `Mapper`."""
-        async with line_to(self.gateway) as line:
-            request = MapRequest(line.own_host, self.nonce(port), port, wanted_port, lifetime_s)
+        async with line_to(self.gateway) as channel:
+            request = MapRequest(channel.own_host, self.nonce(port), port, suggested_port, lifetime_s)
             waits_s = retransmissions(FIRST_WAIT_S, self.patience_s, self.rng)
-            return await line.ask(encode_map(request), lambda data: decode_map_answer_untrusted(data, request), waits_s)
+            return await channel.ask(
+                encode_map(request), lambda data: decode_map_answer_untrusted(data, request), waits_s
+            )
 
     def nonce(self, port: int) -> bytes:
-        """Names the mapping of `port` at this gateway."""
+        """Return the nonce that identifies the mapping of `port` on this gateway."""
         return hmac.digest(self.secret, f"PCP {self.gateway} {port}".encode(), "sha256")[:_NONCE_BYTES]
 
-    async def end(self, forwarded: Forwarded) -> None:
+    async def end(self, mapping: Forwarded) -> None:
         """See `Mapper`."""
-        await self.forward(forwarded.port, 0, 0)
+        await self.forward(mapping.port, 0, 0)

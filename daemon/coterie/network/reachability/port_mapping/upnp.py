@@ -1,7 +1,7 @@
-"""UPnP, by miniupnpc: what many routers speak that know neither PCP nor NAT-PMP.
+"""A UPnP client based on miniupnpc, for routers that support neither PCP nor NAT-PMP.
 
-The library blocks, and nothing ends its calls. So each conversation with the gateway is one call in a worker thread,
-which is left to itself when the wait for it is given up; the object that it uses is then never used again.
+miniupnpc's calls block and cannot be cancelled, so each operation runs in a worker thread. After a timeout, the thread
+is abandoned and its `UPnP` object is never reused.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,20 +17,20 @@ from coterie.network.reachability.port_mapping.gateways import Forwarded, NotFor
 from coterie.network.report import MappingProtocol
 
 DISCOVERY_MS: Final = 2000
-"""The time for gateways to answer; they do within a second of being asked (UPnP Device Architecture, 1.3.2)."""
+"""How long to wait for gateways, which respond within a second (UPnP Device Architecture, 1.3.2)."""
 OTHER_PORTS_TRIED: Final = 3
 _OTHER_PORTS: Final = (20_000, 60_000)
 _TAKEN: Final = frozenset({"ConflictInMappingEntry", "ConflictWithOtherMechanisms"})
 _ONLY_PERMANENT: Final = "OnlyPermanentLeasesSupported"
 _VAGUE: Final = frozenset({"Invalid Args", "Action Failed"})
-"""The general errors 402 and 501, which some gateways give where they mean one of the above."""
+"""The generic errors 402 and 501, which some gateways return instead of the specific ones above."""
 
 Result = TypeVar("Result")
 
 
 @dataclass(slots=True)
 class UpnpMapper:
-    """Speaks UPnP with whichever gateway answers first on the network of `own_host`, for `patience_s` at most."""
+    """A UPnP client for the first gateway that responds on the network of `local_host`, limited by `timeout_s`."""
 
     own_host: IPv4Address
     patience_s: float
@@ -39,72 +39,71 @@ class UpnpMapper:
 
     @property
     def protocol(self) -> MappingProtocol:
-        """The name of the protocol."""
         return "UPnP"
 
-    async def forward(self, port: int, wanted_port: int, lifetime_s: int) -> Forwarded:
+    async def forward(self, port: int, suggested_port: int, lifetime_s: int) -> Forwarded:
         """See `Mapper`."""
-        ports = (wanted_port, *(self.rng.randint(*_OTHER_PORTS) for _ in range(OTHER_PORTS_TRIED)))
+        ports = (suggested_port, *(self.rng.randint(*_OTHER_PORTS) for _ in range(OTHER_PORTS_TRIED)))
         return await self._converse(lambda gateway: _forward(gateway, port, ports, lifetime_s))
 
-    async def end(self, forwarded: Forwarded) -> None:
+    async def end(self, mapping: Forwarded) -> None:
         """See `Mapper`."""
-        await self._converse(lambda gateway: gateway.deleteportmapping(forwarded.outside_port, "TCP"))
+        await self._converse(lambda gateway: gateway.deleteportmapping(mapping.outside_port, "TCP"))
 
-    async def _converse(self, talk: Callable[[UPnP], Result]) -> Result:
-        known, self._gateway = self._gateway, None  # it is the thread's until that has ended
+    async def _converse(self, operation: Callable[[UPnP], Result]) -> Result:
+        cached, self._gateway = self._gateway, None  # The worker thread owns it until it returns.
 
-        def conversation() -> tuple[UPnP, Result]:
-            gateway = known or _discovered(str(self.own_host))
-            return gateway, talk(gateway)
+        def run_operation() -> tuple[UPnP, Result]:
+            gateway = cached or _discovered(str(self.own_host))
+            return gateway, operation(gateway)
 
         try:
             with trio.fail_after(self.patience_s):
-                self._gateway, result = await trio.to_thread.run_sync(conversation, abandon_on_cancel=True)
+                self._gateway, result = await trio.to_thread.run_sync(run_operation, abandon_on_cancel=True)
         except trio.TooSlowError:
-            raise NotForwarded("gets no answer") from None
-        except Exception as error:  # the library raises this very class
-            if type(error) not in (Exception, UnicodeDecodeError):  # the latter is what some gateways make of it
+            raise NotForwarded("timed out") from None
+        except Exception as error:  # miniupnpc raises plain Exception.
+            if type(error) not in (Exception, UnicodeDecodeError):  # Some gateways cause a UnicodeDecodeError.
                 raise
-            raise NotForwarded(f"is refused: the router says {error}") from error
+            raise NotForwarded(f"failed: the router returned {error}") from error
         return result
 
 
-def _discovered(own_host: str) -> UPnP:
-    """The gateway that answers on that network. Raises NotForwarded."""
-    gateway = UPnP(multicastif=own_host, discoverdelay=DISCOVERY_MS)
+def _discovered(local_host: str) -> UPnP:
+    """Discover the gateway on the network of `local_host`. Raise PortMappingError if none responds."""
+    gateway = UPnP(multicastif=local_host, discoverdelay=DISCOVERY_MS)
     if not gateway.discover():
-        raise NotForwarded("gets no answer")
+        raise NotForwarded("timed out")
     gateway.selectigd()
     return gateway
 
 
-def _forward(gateway: UPnP, port: int, outside_ports: Sequence[int], lifetime_s: int) -> Forwarded:
-    """Takes the first of `outside_ports` that is free. Raises NotForwarded."""
+def _forward(gateway: UPnP, port: int, external_ports: Sequence[int], lifetime_s: int) -> Forwarded:
+    """Map the first free port in `external_ports`. Raise PortMappingError on failure."""
     try:
         host = IPv4Address(gateway.externalipaddress())
     except AddressValueError:
-        raise NotForwarded("is refused: the router names no address") from None
-    refusal = ""
-    for outside_port in outside_ports:
-        refusal = _refusal(gateway, port, outside_port, lifetime_s)
-        if refusal == _ONLY_PERMANENT or refusal in _VAGUE:
-            refusal = _refusal(gateway, port, outside_port, 0)  # such a mapping is renewed and ended like others
-        if not refusal:
-            return Forwarded(port, host, outside_port, lifetime_s)
-        if refusal not in _TAKEN | _VAGUE:
+        raise NotForwarded("failed: the router reports no external address") from None
+    error_name = ""
+    for external_port in external_ports:
+        error_name = _refusal(gateway, port, external_port, lifetime_s)
+        if error_name == _ONLY_PERMANENT or error_name in _VAGUE:
+            error_name = _refusal(gateway, port, external_port, 0)  # Renewed and deleted like any other mapping.
+        if not error_name:
+            return Forwarded(port, host, external_port, lifetime_s)
+        if error_name not in _TAKEN | _VAGUE:
             break
-    if refusal in _TAKEN:
-        raise NotForwarded("is refused: the router has given these ports to others")
-    raise NotForwarded(f"is refused: the router says {refusal}")
+    if error_name in _TAKEN:
+        raise NotForwarded("failed: the requested ports are already mapped to other machines")
+    raise NotForwarded(f"failed: the router returned {error_name}")
 
 
-def _refusal(gateway: UPnP, port: int, outside_port: int, lease_s: int) -> str:
-    """The gateway's reason against forwarding `outside_port`; empty if it forwards it. A lease of 0 has no end."""
+def _refusal(gateway: UPnP, port: int, external_port: int, lease_s: int) -> str:
+    """Add a mapping and return the gateway's error, or an empty string on success. A lease of 0 is permanent."""
     try:
-        gateway.addportmapping(outside_port, "TCP", gateway.lanaddr, port, "coterie", "", lease_s)
+        gateway.addportmapping(external_port, "TCP", gateway.lanaddr, port, "coterie", "", lease_s)
     except Exception as error:
-        if type(error) is not Exception:  # the only class that the library raises
+        if type(error) is not Exception:  # The only class that miniupnpc raises.
             raise
         return str(error)
     return ""
