@@ -163,10 +163,10 @@ def expand_wildcards(addresses: Iterable[Multiaddr]) -> list[Multiaddr]:
 
 
 def _expanded(text: str) -> Sequence[str]:
-    protocol, host, *rest = parts_of(text)
+    protocol, host, *suffix = parts_of(text)
     if host not in _WILDCARDS:
         return (text,)
-    return ["/".join(("", protocol, local, *rest)) for local in _local_addresses(_WILDCARDS[host])]
+    return ["/".join(("", protocol, local, *suffix)) for local in _local_addresses(_WILDCARDS[host])]
 
 
 def _local_addresses(family: socket.AddressFamily) -> list[str]:

@@ -104,8 +104,8 @@ class NetworkSettings:
     members_at_once_max: int = 3
     """The limit on concurrent dials to members.
 
-    A handshake takes 20 ms of CPU time at each end. If all members on a few machines dialed each other at once, every
-    handshake would time out and be retried.
+    A handshake takes 20 ms of CPU time at each end. If all members on a few machines dialed each other simultaneously,
+    every handshake would time out and be retried.
     """
     visit_s: float = 60.0
     """How long an on-demand connection stays open after its last fetch."""
@@ -120,7 +120,7 @@ class NetworkSettings:
     dial_stagger_s: float = 0.25
     """The delay between dials to successive addresses of a peer, as recommended by RFC 8305."""
     lead_s: float = 2.0
-    """The head start of one of two members when both are about to dial each other."""
+    """The head start given to one of two members that are about to dial each other."""
     redial_base_s: float = 0.2
     redial_cap_s: float = 30.0
     stable_s: float = 5.0

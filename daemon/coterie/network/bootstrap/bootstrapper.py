@@ -129,8 +129,8 @@ class Bootstrapper:
         self._failures = self._failures + 1 if needs else 0
         self._ended_at = trio.current_time()
         self._next_at = self._ended_at + self._backoff_s()
-        before, self._last = self._last, _outcome(reached, needs)
-        emit = log.debug if self._last == before else log.info  # report an unchanged outcome only once
+        previous_outcome, self._last = self._last, _outcome(reached, needs)
+        emit = log.debug if self._last == previous_outcome else log.info  # report an unchanged outcome only once
         emit("peer search finished", outcome=self._last, attempts=len(self._history.since(started_ms)))
         try:
             self._history.save()

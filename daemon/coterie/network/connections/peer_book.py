@@ -83,20 +83,20 @@ class PeerBook:
         Addresses from the peer itself replace those it reported earlier, except any that once worked, since it may
         return to them. A neighbor that turns out to be a member is promoted.
         """
-        before = self._peers.get(peer) or KnownPeer(peer, kind)
-        by_address = {entry.address: entry for entry in before.addresses}
+        previous = self._peers.get(peer) or KnownPeer(peer, kind)
+        by_address = {entry.address: entry for entry in previous.addresses}
         if source == "told":
             by_address = {
                 text: entry for text, entry in by_address.items() if entry.source != "told" or entry.worked_ms
             }
         reported = {text: replace(by_address.get(text) or KnownAddress(text), source=source) for text in addresses}
         merged = (*reported.values(), *(entry for text, entry in by_address.items() if text not in reported))
-        kind = "member" if "member" in (kind, before.kind) else "neighbour"
-        after = replace(before, kind=kind, addresses=_bounded(merged), record=record or before.record)
-        if after != before or peer not in self._peers:
+        kind = "member" if "member" in (kind, previous.kind) else "neighbour"
+        updated = replace(previous, kind=kind, addresses=_bounded(merged), record=record or previous.record)
+        if updated != previous or peer not in self._peers:
             self.has_news = True
-            self._put(after)
-            self._make_room(after)
+            self._put(updated)
+            self._make_room(updated)
 
     def connected(self, peer: PeerId, now_ms: int) -> None:
         """Record that `peer` was connected at `now_ms`."""
@@ -109,13 +109,13 @@ class PeerBook:
         if stored is None:
             return
         addresses = {entry.address: entry for entry in stored.addresses}
-        before = addresses.get(address)
+        previous = addresses.get(address)
         if connect_ms is not None:
-            before = before or KnownAddress(address, "found")
-            addresses[address] = replace(before, worked_ms=now_ms, failures=0, connect_ms=connect_ms)
-            self.has_news |= not before.worked_ms
-        elif before is not None:
-            addresses[address] = replace(before, failures=min(before.failures + 1, FAILURES_MAX))
+            previous = previous or KnownAddress(address, "found")
+            addresses[address] = replace(previous, worked_ms=now_ms, failures=0, connect_ms=connect_ms)
+            self.has_news |= not previous.worked_ms
+        elif previous is not None:
+            addresses[address] = replace(previous, failures=min(previous.failures + 1, FAILURES_MAX))
         self._put(replace(stored, addresses=_bounded(addresses.values())))
 
     def forget(self, peer: PeerId) -> None:

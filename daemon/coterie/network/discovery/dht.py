@@ -126,9 +126,9 @@ class Dht:
                     self._meet(members, nodes, nursery, handshakes)
 
                 for key in self._places(self._node.aliases.now.spoken):
-                    nearest = await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
-                    await self._provide(key, nearest, nodes)
-                    reached = reached or bool(nearest)
+                    closest = await self._walks.nearest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
+                    await self._provide(key, closest, nodes)
+                    reached = reached or bool(closest)
                 await self._wait_for_absent(nodes, on_member_response)
                 await self._look_where_others_wait(nodes, on_response)
         return reached
