@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.lowlevel
 import trio.testing
+from structlog.testing import capture_logs
 
 from contracts.libp2p_station import SETTINGS, connect, libp2p_station, until_connected
 from contracts.network_contract import DEADLINE_S, eventually
@@ -69,16 +70,17 @@ async def test_a_host_that_comes_too_often_waits() -> None:
             await until_connected(friend, station)
 
 
-async def test_who_comes_as_we_close_is_no_fault(caplog: pytest.LogCaptureFixture) -> None:
+async def test_who_comes_as_we_close_is_no_fault() -> None:
     async def greet(connection: "ReadWriteCloser") -> None:
         await connection.close()
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(20):  # in every other round the listener's turn comes after ours, and its socket is closed
-            listener = listening.TcpListener(greet, listening.plain, nursery, HostAdmission(SETTINGS), Tally())
-            await listener.listen(Multiaddr("/ip4/127.0.0.1/tcp/0"))
-            await trio.testing.wait_all_tasks_blocked()
-            with socket.create_connection(("127.0.0.1", int(parts_of(str(listener.get_addrs()[0]))[3]))):
-                await trio.lowlevel.checkpoint()
-                await listener.close()
-    assert not caplog.records
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):  # in about half of the rounds, the listener runs after its socket is closed
+                listener = listening.TcpListener(greet, listening.plain, nursery, HostAdmission(SETTINGS), Tally())
+                await listener.listen(Multiaddr("/ip4/127.0.0.1/tcp/0"))
+                await trio.testing.wait_all_tasks_blocked()
+                with socket.create_connection(("127.0.0.1", int(parts_of(str(listener.get_addrs()[0]))[3]))):
+                    await trio.lowlevel.checkpoint()
+                    await listener.close()
+    assert not [entry for entry in logs if entry["log_level"] != "debug"]
