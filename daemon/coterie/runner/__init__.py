@@ -1,4 +1,4 @@
 """Runs the jobs of GitHub Actions workflows on this machine.
 
-It knows neither the peer nor the network: what it needs of them comes through `coterie.ports`.
+This package does not depend on the peer or the network. It reaches them only through `coterie.ports`.
 """

@@ -1,4 +1,4 @@
-"""Finds the cache for a key by GitHub's rules, and the caches that must go when they take too much room.
+"""Cache key matching according to GitHub's rules, and cache eviction.
 
 Source: docs.github.com, "Dependency caching reference", "Cache key matching"; actions/toolkit, packages/cache.
 """
@@ -26,12 +26,12 @@ _SALT: Final = "1.0"
 
 
 def cache_version(paths: Sequence[str], compression: str) -> str:
-    """Computes the version as the toolkit does: caches of other paths, or packed in another way, are no match."""
+    """Compute the cache version as the toolkit does, so that caches with other paths or compression do not match."""
     return hashlib.sha256("|".join((*paths, _WAYS[compression], _SALT)).encode()).hexdigest()
 
 
 def check_keys(keys: Sequence[str]) -> None:
-    """Raises ActionFailed for what GitHub refuses."""
+    """Raise ActionFailed if GitHub would reject `keys`."""
     if len(keys) > KEYS_MAX:
         raise ActionFailed(f"Key Validation Error: Keys are limited to a maximum of {KEYS_MAX}.")
     for key in keys:
@@ -42,22 +42,22 @@ def check_keys(keys: Sequence[str]) -> None:
 
 
 def matches(caches: Iterable[Cache], keys: Sequence[str], version: str, scopes: Sequence[str]) -> Iterator[Cache]:
-    """The caches that will do, best first; `caches` come newest first.
+    """Yield the matching caches, best first. `caches` must be ordered newest first.
 
-    First all keys are tried in the first scope, each as the cache's own key and then as a beginning of it.
+    Scopes are searched in order. Within a scope, each key is tried as an exact match and then as a prefix.
     """
-    fitting = [cache for cache in caches if cache.version == version]
+    same_version = [cache for cache in caches if cache.version == version]
     for scope in dict.fromkeys(scopes):
-        here = [cache for cache in fitting if cache.scope == scope]
+        in_scope = [cache for cache in same_version if cache.scope == scope]
         for key in keys:
-            yield from (cache for cache in here if cache.key == key)
-            yield from (cache for cache in here if cache.key.startswith(key) and cache.key != key)
+            yield from (cache for cache in in_scope if cache.key == key)
+            yield from (cache for cache in in_scope if cache.key.startswith(key) and cache.key != key)
 
 
-async def is_kept(store: ArtifactStore, wanted: Cache) -> bool:
-    """Has somebody still got a cache of that key, version and scope? It is on this machine then."""
+async def is_kept(store: ArtifactStore, target: Cache) -> bool:
+    """Return whether any member still has a cache with this key, version and scope, and fetch it if so."""
     for cache in tuple(store.caches()):
-        if same_cache(cache, wanted):
+        if same_cache(cache, target):
             try:
                 await store.bring(cache.blob)
             except UserError:
@@ -67,19 +67,19 @@ async def is_kept(store: ArtifactStore, wanted: Cache) -> bool:
 
 
 def scopes_of(submission: Submission) -> tuple[str, ...]:
-    """The scopes of caches that a run may read: its own, in which it saves, that of the branch that it is to be merged
-    into, and that of the default branch; all of its repository alone.
+    """Return the cache scopes that a run may read, all within its repository.
 
-    Whose run it is, the payload says: the branch of a fork may be called like one of ours.
+    These are the run's ref, which is also where it saves, then the base branch, then the default branch. The event
+    payload determines the repository, because a fork's branch may have the same name as an upstream branch.
     """
     git = git_of(submission.event, submission.payload, submission.git)
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
-    refs = (git.get("ref", ""), *(f"refs/heads/{each.removeprefix('refs/heads/')}" for each in branches if each))
+    refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     return tuple(dict.fromkeys(_scope(_repository(git), ref) for ref in refs))
 
 
 def _repository(git: Mapping[str, str]) -> str:
-    """The repository that the run is for. The source tree may be that of a fork on the same host."""
+    """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
     origin, name = git.get(ORIGIN, ""), git.get("repository", "").lower()
     if origin.endswith(f"/{name}"):
         return origin
@@ -91,25 +91,22 @@ def _scope(repository: str, ref: str) -> str:
     return scope if len(scope) <= SCOPE_CHARS_MAX else hashlib.sha256(scope.encode()).hexdigest()
 
 
-def same_cache(one: Cache, other: Cache) -> bool:
-    """Do both say that they are the same? What they hold is not looked at: the first one counts."""
-    return (one.key, one.version, one.scope) == (other.key, other.version, other.scope)
+def same_cache(first: Cache, second: Cache) -> bool:
+    """Return whether both caches have the same key, version and scope. Content is not compared: the first one wins."""
+    return (first.key, first.version, first.scope) == (second.key, second.version, second.scope)
 
 
 def mark_used(blob: Path) -> None:
-    """Notes that a blob is in use now: its modification time is that of its last use, since its bytes never change."""
+    """Record the use of a blob. Blobs are immutable, so the modification time serves as the time of last use."""
     os.utime(blob)
 
 
 def make_room(blobs: Blobs, caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:
-    """Removes blobs of caches, those whose last use is longest ago first, until the rest takes `bytes_max` at most.
-
-    Returns what it removed.
-    """
-    here = {cache.blob: blobs.path(cache.blob).stat() for cache in caches if blobs.has(cache.blob)}
-    total = sum(status.st_size for status in here.values())
+    """Remove the least recently used cache blobs until the total is at most `bytes_max`. Return the removed CIDs."""
+    local_blobs = {cache.blob: blobs.path(cache.blob).stat() for cache in caches if blobs.has(cache.blob)}
+    total = sum(status.st_size for status in local_blobs.values())
     removed: set[Cid] = set()
-    for blob, status in sorted(here.items(), key=lambda item: item[1].st_mtime_ns):
+    for blob, status in sorted(local_blobs.items(), key=lambda item: item[1].st_mtime_ns):
         if total <= bytes_max:
             break
         blobs.remove(blob)

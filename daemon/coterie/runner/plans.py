@@ -1,6 +1,6 @@
-"""Reads the plans of runs, and opens the secrets that were sent along.
+"""Reads the plans of runs and decrypts the secrets that were submitted with them.
 
-The latest plans stay in memory: a plan holds all jobs of its run, and each of them needs it.
+Recent plans are cached in memory, because every job of a run needs the same plan.
 """
 
 from dataclasses import dataclass, field
@@ -19,33 +19,33 @@ from coterie_protocols.workflow.task_specs import run_facts
 
 KEPT_MAX: Final = 16
 KEPT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The size of all plans together, as they are on disk. In memory they take up several times as much."""
+"""The maximum total serialized size of the cached plans. They take several times as much memory."""
 
 
 @dataclass(slots=True)
 class KnownPlan:
-    """A plan, and what it tells of its run by `placement`."""
+    """A plan and the memoized facts about its run, by placement."""
 
     submission: Submission
     size: int
     _facts: dict[Placement, RunFacts] = field(default_factory=dict[Placement, RunFacts])
 
     def facts(self, placement: Placement) -> RunFacts:
-        """The facts by which the policy of this machine judges the run."""
+        """Return the facts that this machine's policy is evaluated against."""
         if placement not in self._facts:
             self._facts[placement] = run_facts(self.submission, placement)
         return self._facts[placement]
 
 
 class Plans:
-    """The plans in `blobs`. Those that were read last are kept."""
+    """Reads plans from `blobs` and caches the most recently used ones."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
         self._kept = BoundedCache[Cid, KnownPlan](KEPT_MAX, max_weight=KEPT_BYTES_MAX)
 
     def read(self, cid: Cid) -> KnownPlan:
-        """The plan in a blob that is here. Raises BadMessage."""
+        """Return the plan in a local blob. Raise BadMessage if it is invalid."""
         plan = self._kept.get(cid)
         if plan is None:
             data = self._blobs.content(cid)
@@ -55,9 +55,12 @@ class Plans:
 
 
 def open_values(submission: Submission, submitter: PeerId, key: SigningKey | None) -> RunValues:
-    """Opens what was sealed for the holder of `key`. Raises BadMessage, and NotSealedForUs where that is another."""
+    """Return the run's variables and its secrets, decrypted with `key`.
+
+    Raise BadMessage if the secrets are malformed, or NotSealedForUs if they were encrypted for another key.
+    """
     if not submission.secrets:
         return RunValues(variables=submission.variables)
     if key is None:
-        raise NotSealedForUs("there is no key here to open the secrets of the run with")
+        raise NotSealedForUs("cannot decrypt the run's secrets: no key is available on this machine")
     return RunValues(open_sealed_untrusted(submission.secrets, submitter, key), submission.variables)

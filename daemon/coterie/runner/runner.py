@@ -38,7 +38,7 @@ from coterie_protocols.workflow.task_specs import stand_in_id, task_spec
 
 
 class LocalRunner:
-    """Runs tasks below `work_dir`; `wall_ms` gives Unix milliseconds, `key` opens the secrets of runs."""
+    """Runs tasks under `work_dir`. `wall_ms` returns Unix milliseconds, and `key` decrypts the secrets of runs."""
 
     def __init__(
         self,
@@ -57,18 +57,24 @@ class LocalRunner:
         self._running: dict[Cid, WorkflowRun] = {}
 
     def ready(self) -> AbstractAsyncContextManager[Isolation]:
-        """While it is open, tasks start a Python start sooner. Raises IsolationFailed."""
+        """Return a context that keeps supervisors ready, which saves each task a Python startup.
+
+        Entering it raises IsolationFailed if the required isolation is unavailable.
+        """
         return self._jobs.ready()
 
     async def engine(self) -> Engine | None:
-        """The container engine of this machine, if there is one."""
+        """Return this machine's container engine, or None if there is none."""
         try:
             return await self._jobs.engines.find()
         except NoEngine:
             return None
 
     async def clean(self) -> int:
-        """Kills and removes what an earlier daemon left; returns how many processes that were. Call before `run`."""
+        """Kill the processes and remove the files that an earlier daemon left behind. Call this before `run`.
+
+        Return the number of processes that were killed.
+        """
         with disk_errors(self._work_dir):
             self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         killed = await kill_orphans(self._jobs.tracking)
@@ -79,114 +85,132 @@ class LocalRunner:
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """Runs all steps and returns the result; on cancellation kills the whole process tree before it ends.
+        """Run a task and return its result. On cancellation, kill the whole process tree before exiting.
 
-        What is wrong with the workflow is a failure with a reason. Raises DiskFailed, and where another peer has to run
-        the task NotSealedForUs or NotServed.
+        Errors in the workflow become a failed result with a reason. Raise DiskFailed on disk errors, and NotSealedForUs
+        or NotServed if another peer must run the task.
         """
         started_ms = self._wall_ms()
         try:
             plan = self._plans.read(task.plan)
             workflow = WorkflowInstance(plan.submission, self._values_for(task, plan))
         except BadMessage as error:
-            result = TaskResult("failure", reason=f"the plan cannot be read: {error}")
+            result = TaskResult("failure", reason=f"cannot read the plan: {error}")
         else:
-            follower = _TaskFollower(log, report, self._wall_ms, alone=task.placement == "job")
+            observer = _TaskFollower(log, report, self._wall_ms, alone=task.placement == "job")
             match task.placement:
                 case "job":
-                    result = await self._run_one(task, workflow, follower, store)
+                    result = await self._run_one(task, workflow, observer, store)
                 case "run":
-                    result = await self._run_all(task, workflow, follower, store)
+                    result = await self._run_all(task, workflow, observer, store)
                 case _:
                     assert_never(task.placement)
-            result = replace(result, steps=self._keep(follower.records, log))
+            result = replace(result, steps=self._keep(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
     def _values_for(self, task: StartTask, plan: KnownPlan) -> RunValues:
-        """The secrets and variables of a task that this machine serves. A gate needs neither secrets nor a policy."""
+        """Check the policy and return the task's secrets and variables. A gate task skips the policy and the
+        secrets.
+        """
         if task.gate:
             return RunValues(variables=plan.submission.variables)
         self._require_served(task, plan)
         return open_values(plan.submission, task.submitter, self._key)
 
     def _require_served(self, task: StartTask, plan: KnownPlan) -> None:
-        """Judges by its plan what was claimed by the word of its submitter: who that is, the clock proves. Raises
-        NotServed."""
-        told = plan.facts(task.placement)
-        actions = (told.actions or {}).get(task.job, ())
-        tags = tags_of(told, task.job)
+        """Check the policy against the plan, and raise NotServed if it denies the task.
+
+        The claim relied on facts that the submitter declared. The submitter is not rechecked, because the clock proves
+        its identity.
+        """
+        plan_facts = plan.facts(task.placement)
+        actions = (plan_facts.actions or {}).get(task.job, ())
+        tags = tags_of(plan_facts, task.job)
         facts = TaskFacts(
-            (), plan.submission.event, frozenset(), told.repository, told.ref, actions, steps=False, tags=tags
+            (),
+            plan.submission.event,
+            frozenset(),
+            plan_facts.repository,
+            plan_facts.ref,
+            actions,
+            steps=False,
+            tags=tags,
         )
-        if why := refusal(self._jobs.settings.policy, facts):
-            raise NotServed(why)
+        if reason := refusal(self._jobs.settings.policy, facts):
+            raise NotServed(reason)
 
     async def _run_one(
-        self, task: StartTask, workflow: WorkflowInstance, follower: "_TaskFollower", store: ArtifactStore
+        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskFollower", store: ArtifactStore
     ) -> TaskResult:
-        """Runs a single job: of its run the others have ended, as the task says."""
-        waiting = workflow.planned.get(task.job)
-        if waiting is None:
+        """Run a single job. The task supplies the results of the run's other jobs."""
+        planned = workflow.planned.get(task.job)
+        if planned is None:
             return TaskResult("failure", reason=f"the plan has no job {task.job!r}")
         needs = {need: with_long_outputs(result, self._steps_in) for need, result in task.needs.items()}
         task = replace(task, needs={need: _in_order(workflow, need, result) for need, result in needs.items()})
         workflow.leave_only(task.job, task.needs, task.ancestors)
-        if places := _jobs_of(task, waiting):
-            return self._expand(task, workflow, places, follower)
-        work = RunWork(JobAttempt.of(task), workflow, self._source(task), store, chosen=lambda job: job.id == task.task)
-        await self._follow(work, follower)
+        if represented := _jobs_of(task, planned):
+            return self._expand(task, workflow, represented, observer)
+        request = RunWork(
+            JobAttempt.of(task), workflow, self._source(task), store, chosen=lambda job: job.id == task.task
+        )
+        await self._follow(request, observer)
         [job] = workflow.jobs
         status, reason = job.outcome.status, job.outcome.reason
         if job.outcome.tolerated and isinstance(job.planned.continue_on_error, Expr):
-            # The coterie knows only what the file fixes; what an expression allows is decided here.
-            status, reason = "success", f"failed, but may (continue-on-error): {reason}"
+            # The coterie only sees a literal `continue-on-error`, so an expression is applied here.
+            status, reason = "success", f"failure allowed by continue-on-error: {reason}"
         if len(job.outcome.outputs) > OUTPUTS_MAX:
-            problem = f"{len(job.outcome.outputs)} outputs; a job may hand on {OUTPUTS_MAX} to other machines"
-            follower.say(f"##[error]{problem}")
-            return TaskResult("failure", reason=problem, jobs=follower.told())
-        outputs, follower.records.long_outputs[job.id] = shortened(job.outcome.outputs)
-        return TaskResult(status, outputs, reason=reason, jobs=follower.told())
+            problem = (
+                f"the job has {len(job.outcome.outputs)} outputs; at most {OUTPUTS_MAX} can be passed to other machines"
+            )
+            observer.say(f"##[error]{problem}")
+            return TaskResult("failure", reason=problem, jobs=observer.told())
+        outputs, observer.records.long_outputs[job.id] = shortened(job.outcome.outputs)
+        return TaskResult(status, outputs, reason=reason, jobs=observer.told())
 
     def _expand(
-        self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], follower: "_TaskFollower"
+        self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], observer: "_TaskFollower"
     ) -> TaskResult:
-        """Evaluates the matrix of a deferred task: the cells that take its place, or the reason why there are none."""
-        waiting, cells = planned[0], tuple(planned)
-        outcome = skipped(self._jobs.setting(JobAttempt.of(task), workflow.submission), waiting)
+        """Expand a deferred task's matrix. The result holds the matrix jobs that replace it, or why there are none."""
+        placeholder, matrix_jobs = planned[0], tuple(planned)
+        outcome = skipped(self._jobs.setting(JobAttempt.of(task), workflow.submission), placeholder)
         if outcome is None:
             try:
-                if waiting.deferred:
-                    cells = expand_job(workflow.submission, waiting.job, needs_context(task.needs))
+                if placeholder.deferred:
+                    matrix_jobs = expand_job(workflow.submission, placeholder.job, needs_context(task.needs))
             except UserError as error:
                 outcome = JobOutcome("failure", error.message)
             else:
-                names = ", ".join(cell.id for cell in cells)
-                follower.say(f"{names}: runs once it is approved" if task.gate else f"{waiting.job} has become {names}")
-                return TaskResult("success", cells=tuple(task_spec(cell) for cell in cells))
-        follower.say(f"{outcome.status}: {outcome.reason}")
+                names = ", ".join(matrix_job.id for matrix_job in matrix_jobs)
+                observer.say(
+                    f"{names}: waiting for approval" if task.gate else f"{placeholder.job} expanded to {names}"
+                )
+                return TaskResult("success", cells=tuple(task_spec(matrix_job) for matrix_job in matrix_jobs))
+        observer.say(f"{outcome.status}: {outcome.reason}")
         return TaskResult(outcome.status, reason=outcome.reason)
 
     async def _run_all(
-        self, task: StartTask, workflow: WorkflowInstance, follower: "_TaskFollower", store: ArtifactStore
+        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskFollower", store: ArtifactStore
     ) -> TaskResult:
-        run = await self._follow(RunWork(JobAttempt.of(task), workflow, self._source(task), store), follower)
+        run = await self._follow(RunWork(JobAttempt.of(task), workflow, self._source(task), store), observer)
         status = run.machine.status()
-        return TaskResult(status, reason=follower.reason(status), jobs=follower.told())
+        return TaskResult(status, reason=observer.reason(status), jobs=observer.told())
 
-    async def _follow(self, work: RunWork, follower: "_TaskFollower") -> WorkflowRun:
-        run = self._running[work.task.claim] = WorkflowRun(work, self._jobs, follower)
+    async def _follow(self, request: RunWork, observer: "_TaskFollower") -> WorkflowRun:
+        run = self._running[request.task.claim] = WorkflowRun(request, self._jobs, observer)
         try:
             await run.run()
         except BaseExceptionGroup as group:
             raise user_error_in(group) or group from None
         finally:
-            del self._running[work.task.claim]
+            del self._running[request.task.claim]
         return run
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
-        """Has a task end as GitHub cancels jobs: what asks for always() or cancelled() still runs, for a while.
+        """Cancel a task gracefully, as GitHub does: `always()` and `cancelled()` steps run for a grace period.
 
-        False where there is no such task yet, or no more.
+        Return False if the task is not running.
         """
         run = self._running.get(claim)
         if run is not None:
@@ -194,18 +218,18 @@ class LocalRunner:
         return run is not None
 
     def _keep(self, records: StepRecords, log: LogWriter) -> Cid | None:
-        """The blob that tells of the steps. A disk that is full does not change what they came to."""
+        """Store the step records and return their CID. A full disk does not change the task's result."""
         document = records.document()
         try:
             return None if document is None else self._blobs.put(document)
         except DiskFailed as error:
             if any(records.long_outputs.values()):
-                raise  # other jobs need them
-            log.line(f"##[warning]What the steps came to is not kept: {error.message}")
+                raise  # dependent jobs need these outputs
+            log.line(f"##[warning]cannot store the step results: {error.message}")
             return None
 
     def _steps_in(self, blob: Cid) -> tuple[JobSteps, ...]:
-        """The records of steps in a blob of another peer; none in one that cannot be read."""
+        """Return the step records in another peer's blob, or no records if the blob is invalid."""
         try:
             return decode_steps_untrusted(self._blobs.content(blob))
         except BadMessage:
@@ -216,7 +240,10 @@ class LocalRunner:
 
 
 class _TaskFollower:
-    """Tells the daemon of a run (`workflow_run.Follower`). With several jobs each line names its own."""
+    """Reports a run's progress to the daemon (`workflow_run.RunObserver`).
+
+    If the task has several jobs, each log line is prefixed with its job.
+    """
 
     def __init__(self, log: LogWriter, report: Callable[[str], None], wall_ms: Callable[[], int], alone: bool) -> None:
         self.reports: list[JobReport] = []
@@ -229,30 +256,29 @@ class _TaskFollower:
         self._blamed: dict[Status, str] = {}
 
     def say(self, text: str) -> None:
-        """Adds a line to the log of the task."""
+        """Write a line to the task's log."""
         self._log.line(text)
 
     def log(self, job: MatrixJob) -> LogWriter:
-        """The one log of the task."""
+        """Return the writer through which `job` writes to the task's log."""
         return self._log if self._is_task(job) else JobLog(self._log, job.id)
 
     def began(self, job: MatrixJob) -> None:
-        """Notes the time."""
+        """Record the job's start time."""
         self._began_ms[job.id] = self._wall_ms()
         if not self._is_task(job):
             self._report(job.id)
 
     def step_began(self, job: MatrixJob, title: str, depth: int) -> None:
-        """Reports the steps of a task that is a single job."""
+        """Report the top-level steps of a single-job task."""
         if self._is_task(job) and not depth:
             self._report(title)
 
-    def step_ended(self, job: MatrixJob, end: StepEnd) -> None:
-        """Keeps what it came to."""
-        self.records.take(job.id, end)
+    def step_ended(self, job: MatrixJob, result: StepEnd) -> None:
+        self.records.take(job.id, result)
 
     def settled(self, job: MatrixJob) -> None:
-        """Keeps what the clock is to know of the job."""
+        """Record the job's outcome for the clock."""
         outcome, now_ms = job.outcome, self._wall_ms()
         if outcome.status == "skipped":
             self.log(job).line(f"Skipped: {outcome.reason}")
@@ -264,13 +290,13 @@ class _TaskFollower:
             self.reports.append(JobReport(job.id, outcome.status, self._began_ms.get(job.id, now_ms), now_ms))
 
     def told(self) -> tuple[JobReport, ...]:
-        """The jobs that the clock has room for: of very many, the failed ones come first."""
+        """Return as many job reports as fit in the clock. If there are too many, unsuccessful jobs take priority."""
         if len(self.reports) <= TASKS_MAX:
             return tuple(self.reports)
         return tuple(sorted(self.reports, key=lambda report: report.status in ("success", "skipped"))[:TASKS_MAX])
 
     def reason(self, status: Status) -> str:
-        """The first thing that went wrong."""
+        """Return the reason of the first job that finished with `status`."""
         return self._blamed.get(status, "")
 
     def _is_task(self, job: MatrixJob) -> bool:
@@ -278,14 +304,14 @@ class _TaskFollower:
 
 
 def _jobs_of(task: StartTask, planned: Sequence[PlannedJob]) -> Sequence[PlannedJob]:
-    """The cells that a task stands for, of those of its job: all, or the one that waits for an approval."""
+    """Return the matrix jobs that a placeholder task represents: all of them, or the one awaiting approval."""
     if task.task == (planned[0].id if planned[0].deferred else stand_in_id(task.job)):
         return planned
     return [job for job in planned if task.task == stand_in_id(job.id)]
 
 
 def _in_order(workflow: WorkflowInstance, need: str, result: NeedResult) -> NeedResult:
-    """The clock sorts the names of outputs; expressions show them as the file has them."""
+    """Restore the declared order of a job's outputs for expressions, since the clock sorts them by name."""
     if len(result.outputs) < 2 or need not in workflow.planned:
         return result
     names = dict.fromkeys((*declared_outputs(workflow.submission, workflow.planned[need][0]), *result.outputs))

@@ -1,1 +1,1 @@
-"""Finds the actions that steps use and runs them, whatever kind they are. Those brought along are in `built_in`."""
+"""Resolves and runs the actions that steps use. Built-in actions are in `built_in`."""

@@ -1,4 +1,4 @@
-"""Finds what workflows use: the actions of the steps of one job, at any depth, and the reusable workflows of a file.
+"""Resolves the actions of a job's steps, at any depth, and the reusable workflows that a workflow file calls.
 
 Source: actions/runner, src/Runner.Worker/ActionManager.cs.
 """
@@ -38,19 +38,20 @@ from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
 DEPTH_MAX: Final = 9
 _OWN: Final = "$"
-"""The folder of the run's own repository among the actions; no owner is called so."""
+"""The name of the run's repository in the actions directory. It cannot collide with an owner's name."""
 _FILES: Final = ("action.yml", "action.yaml")
 _DOCKERFILES: Final = ("Dockerfile", "dockerfile")
 
 
 class _OutOfReach(JobStepFailed):
-    """There is no network. The job does what it can: the step may have a condition, or come last, as for coverage."""
+    """The network is unavailable. The job continues, because the step may be skipped or come last (coverage upload)."""
 
 
 class ActionFinder:
-    """`./path` is looked for in the job's workspace; the actions of repositories are laid out beside it.
+    """Resolves `./path` in the job's workspace, and downloads the actions of other repositories next to it.
 
-    `source` is the submitted tree as a tar file, where `$/path` is. `file` is the workflow, as it was called.
+    `source` is the tar file of the submitted tree, which `$/path` refers to. `file` is the name by which the workflow
+    was called.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class ActionFinder:
         self.sources = sources
         self._policy = policy
         self._workspace = workspace.source
-        self._inside = workspace.source.resolve()  # before a step can put a link in its place
+        self._inside = workspace.source.resolve()  # resolved before a step can replace it with a symlink
         self._folder = workspace.actions.resolve()
         self._aside = workspace.root.parent.resolve()
         self._write = write
@@ -74,25 +75,25 @@ class ActionFinder:
         self._file = read_reference(file)
 
     async def prepare(self, steps: Sequence[Step]) -> tuple[StepUse, ...]:
-        """The steps, ready to be run: with all actions of repositories. Raises JobStepFailed, NotServed.
+        """Resolve the repository actions of `steps`. Raise JobStepFailed or NotServed on failure.
 
-        What lies in the workspace is read when the step begins: an earlier step may yet write it.
+        Local actions are read only when their step starts, because an earlier step may create them.
         """
         return await self._prepare(steps, self._file, 0)
 
-    async def _prepare(self, steps: Sequence[Step], within: ActionReference | None, depth: int) -> tuple[StepUse, ...]:
-        return tuple([await self._prepare_one(step, within, depth) for step in steps])
+    async def _prepare(self, steps: Sequence[Step], parent: ActionReference | None, depth: int) -> tuple[StepUse, ...]:
+        return tuple([await self._prepare_one(step, parent, depth) for step in steps])
 
-    async def _prepare_one(self, step: Step, within: ActionReference | None, depth: int) -> StepUse:
+    async def _prepare_one(self, step: Step, parent: ActionReference | None, depth: int) -> StepUse:
         for name in action_names(step.uses):
-            if why := action_refusal(self._policy, name):
-                raise NotServed(why)
+            if reason := action_refusal(self._policy, name):
+                raise NotServed(reason)
         reference = None if step.uses is None else read_reference(step.uses)
         if isinstance(reference, SelfAction):
-            if not isinstance(within, RepositoryAction):
-                own = await self._own(reference)
-                return StepUse(step, own, inner=await self._inner(own, depth))
-            reference = replace(within, path=reference.path)
+            if not isinstance(parent, RepositoryAction):
+                self_action = await self._own(reference)
+                return StepUse(step, self_action, inner=await self._inner(self_action, depth))
+            reference = replace(parent, path=reference.path)
         if not isinstance(reference, RepositoryAction):
             return StepUse(step)
         try:
@@ -103,7 +104,7 @@ class ActionFinder:
         return StepUse(step, action, inner=await self._inner(action, depth))
 
     async def find_late(self, use: StepUse, depth: int) -> None:
-        """Finds the action of a step that begins. Raises JobStepFailed."""
+        """Resolve the action of a step that is starting. Raise JobStepFailed on failure."""
         if use.missing:
             raise JobStepFailed(use.missing)
         reference = read_reference(use.step.uses or "")
@@ -112,7 +113,7 @@ class ActionFinder:
                 use.action = self._local(reference)
                 try:
                     use.inner = await self._inner(use.action, depth)
-                except NotServed as error:  # too late to leave the job to others
+                except NotServed as error:  # too late to leave the job to another member
                     raise JobStepFailed(error.message) from None
             case ImageAction():
                 use.action = FoundAction(reference, ActionFile(Docker(str(reference))), self._workspace)
@@ -128,17 +129,17 @@ class ActionFinder:
 
     async def _own(self, reference: SelfAction) -> FoundAction:
         if self._source is None:
-            raise JobStepFailed(f"The run was submitted without a source tree, so there is no '{reference}'.")
-        top = self._folder / _OWN
-        if not top.exists():
+            raise JobStepFailed(f"cannot resolve '{reference}': the run was submitted without a source tree")
+        root = self._folder / _OWN
+        if not root.exists():
             with disk_errors(self._folder):
                 await trio.to_thread.run_sync(_lay_out, self._source, self._aside, self._folder)
-        if top.resolve() != top:
-            raise JobStepFailed(f"Unable to read '{reference}': a step has put something else in the place of {top}")
-        found = _read(reference, top / reference.path, top)
-        if found is None:
+        if root.resolve() != root:
+            raise JobStepFailed(f"cannot read '{reference}': a step has replaced {root}")
+        action = _read(reference, root / reference.path, root)
+        if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
-        return found
+        return action
 
     async def _remote(self, reference: RepositoryAction) -> FoundAction:
         if reference not in self._found:
@@ -146,107 +147,111 @@ class ActionFinder:
         return self._found[reference]
 
     async def _find(self, reference: RepositoryAction) -> FoundAction:
-        own = built_in(reference.key) if self.sources.override(reference) is None else None
-        if own is not None:
-            return FoundAction(reference, own)
+        built_in_action = built_in(reference.key) if self.sources.override(reference) is None else None
+        if built_in_action is not None:
+            return FoundAction(reference, built_in_action)
         try:
             with disk_errors(self._folder):
-                top = await self.sources.lay_out(reference, self._folder, self._write, self._aside)
+                root = await self.sources.lay_out(reference, self._folder, self._write, self._aside)
         except ActionOutOfReach as error:
             raise _OutOfReach(str(error)) from None
         except ActionNotFound as error:
             raise JobStepFailed(str(error)) from None
-        found = _read(reference, top / reference.path, top)
-        if found is None:
+        action = _read(reference, root / reference.path, root)
+        if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
-        return found
+        return action
 
     def _local(self, reference: LocalAction) -> FoundAction:
-        folder = self._workspace / reference.path
-        found = _read(reference, folder, self._inside)
-        if found is None:
+        directory = self._workspace / reference.path
+        action = _read(reference, directory, self._inside)
+        if action is None:
             raise JobStepFailed(
-                f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{folder.resolve()}'. "
+                f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{directory.resolve()}'. "
                 "Did you forget to run actions/checkout before running your local action?"
             )
-        return found
+        return action
 
 
 def is_program(uses: str, sources: ActionSources) -> bool:
-    """May the action have a program that speaks to the toolkit's service? Those that the runner brings have none."""
+    """Return whether the action may run a program that calls the toolkit service. Built-in actions never do."""
     reference = read_reference(uses)
     if not isinstance(reference, RepositoryAction) or not is_built_in(reference.key):
         return True
     return sources.override(reference) is not None
 
 
-def _lay_out(source: Path, aside: Path, folder: Path) -> None:
-    """Puts the submitted tree below `folder`, by way of `aside`, which no step reaches. Raises JobStepFailed."""
-    from coterie.source.unpacking import unpack_source  # few runs have actions of their own
+def _lay_out(source: Path, staging_dir: Path, directory: Path) -> None:
+    """Extract the submitted tree under `directory`. Raise JobStepFailed on failure.
 
-    os.makedirs(folder, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=".own-", dir=aside, ignore_cleanup_errors=True) as made:
+    The tree is staged in `staging_dir`, which steps cannot access.
+    """
+    from coterie.source.unpacking import unpack_source  # lazy: few runs use `$/path` actions
+
+    os.makedirs(directory, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix=".own-", dir=staging_dir, ignore_cleanup_errors=True) as temp_dir:
         try:
-            unpack_source(source, Path(made) / _OWN)
-            place_folder(Path(made) / _OWN, folder, (_OWN,))
+            unpack_source(source, Path(temp_dir) / _OWN)
+            place_folder(Path(temp_dir) / _OWN, directory, (_OWN,))
         except (BadMessage, NotADirectoryError, FileNotFoundError) as error:
-            raise JobStepFailed(f"Unable to lay out the run's own actions: {error}") from None
+            raise JobStepFailed(f"cannot extract the actions of the run's repository: {error}") from None
 
 
-def _read(reference: LocalAction | SelfAction | RepositoryAction, folder: Path, top: Path) -> FoundAction | None:
-    """The action in a folder, None where there is none. Raises JobStepFailed."""
+def _read(reference: LocalAction | SelfAction | RepositoryAction, directory: Path, root: Path) -> FoundAction | None:
+    """Read the action in `directory`, or return None if there is none. Raise JobStepFailed if it is invalid."""
     for name in _FILES:
-        data = read_guarded(folder / name, top, FILE_BYTES_MAX)
+        data = read_guarded(directory / name, root, FILE_BYTES_MAX)
         if data is not None:
             try:
                 return FoundAction(
-                    reference, read_action_untrusted(f"{str(reference).rstrip('/')}/{name}", data), folder
+                    reference, read_action_untrusted(f"{str(reference).rstrip('/')}/{name}", data), directory
                 )
             except UnplannableWorkflow as error:
                 raise JobStepFailed(error.message) from None
     for name in _DOCKERFILES:
-        if (folder / name).is_file():
-            return FoundAction(reference, ActionFile(Docker(name)), folder)
+        if (directory / name).is_file():
+            return FoundAction(reference, ActionFile(Docker(name)), directory)
     return None
 
 
 async def called_files(
     text: str,
-    here: Callable[[str], str | None],
+    read_local: Callable[[str], str | None],
     sources: ActionSources,
-    aside: Path,
-    say: Callable[[str], None],
-    instead: Callable[[str, str, Mapping[str, str]], str] | None = None,
+    staging_dir: Path,
+    write: Callable[[str], None],
+    fallback: Callable[[str, str, Mapping[str, str]], str] | None = None,
 ) -> dict[str, str]:
-    """The texts by the names under which they are called; what is not there is left out, and told by the planner.
+    """Return the source of each called workflow by name. Missing workflows are omitted; the planner reports them.
 
-    `here` has those of the same repository, whose names begin `./`; those of others come from where their actions do,
-    and are laid out below `aside`. `instead` gives a text for one that nobody can be asked for now, from its name, the
-    reason and the texts so far; without it that is an error too. Raises UserError.
+    `read_local` reads workflows of the same repository, whose names start with `./`. Other workflows come from the same
+    sources as actions and are downloaded under `staging_dir`. If a source is unreachable, `fallback` supplies a
+    replacement from the name, the reason and the workflows loaded so far. Raise UserError if a repository cannot be
+    resolved, or if it is unreachable and there is no `fallback`.
     """
     called = CalledTexts(text)
     for name in called.wanted():
         try:
-            found = here(name) if name.startswith("./") else await _elsewhere(name, sources, aside, say)
+            content = read_local(name) if name.startswith("./") else await _elsewhere(name, sources, staging_dir, write)
         except ActionOutOfReach as error:
-            if instead is None:
+            if fallback is None:
                 raise UserError(str(error)) from None
-            found = instead(name, str(error), {"": text, **called.texts})
-        if found is not None:
-            called.take(name, found)
+            content = fallback(name, str(error), {"": text, **called.texts})
+        if content is not None:
+            called.take(name, content)
     return called.texts
 
 
-async def _elsewhere(name: str, sources: ActionSources, aside: Path, say: Callable[[str], None]) -> str | None:
+async def _elsewhere(name: str, sources: ActionSources, staging_dir: Path, write: Callable[[str], None]) -> str | None:
     reference = read_reference(name)
     if not isinstance(reference, RepositoryAction):
         return None
-    folder = sources.override(reference)
-    if folder is None:
+    directory = sources.override(reference)
+    if directory is None:
         try:
-            folder = await sources.lay_out(reference, aside, say)
+            directory = await sources.lay_out(reference, staging_dir, write)
         except ActionOutOfReach:
             raise
         except ActionNotFound as error:
             raise UserError(str(error)) from None
-    return text_in(folder, reference.path)
+    return text_in(directory, reference.path)

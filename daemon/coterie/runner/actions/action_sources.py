@@ -1,9 +1,9 @@
-"""Finds the actions of other repositories: in a folder named by hand, a git mirror, or at their git URL.
+"""Locates the actions of other repositories: in an override directory, in a Git mirror, or at their Git URL.
 
-What came from a URL is kept below `cache`, one bare repository for each commit:
+Fetched actions are stored under `cache`, in one bare repository per commit:
 
-    cache/owner/name/<commit>.git    made aside and renamed, hence whole; never changed
-    cache/owner/name/refs/<ref>      which commit a tag or branch was, for times without a network
+    cache/owner/name/<commit>.git    created atomically and never modified
+    cache/owner/name/refs/<ref>      the last known commit of a tag or branch, for offline use
 """
 
 import os
@@ -27,7 +27,7 @@ from coterie_protocols.workflow.action_reference import RepositoryAction
 LOOK_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
 KEPT_S: Final = 30 * 24 * 3600.0
-"""The time for which an unused commit is kept, counted when another one of its repository is fetched."""
+"""How long an unused commit is retained. Checked when another commit of the same repository is fetched."""
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
@@ -36,21 +36,21 @@ _NO_NETWORK: Final = re.compile(
     "Could not resolve|Couldn't connect|Failed to connect|Connection (?:refused|timed out|reset)|Network is unreachable"
     "|No route to host|git took more than",
 )
-"""Git's messages without a network, as opposed to those of a server."""
+"""Git errors that indicate a network failure rather than a server error."""
 _UNFINISHED: Final = ".fetch-"
 
 
 class ActionNotFound(Exception):
-    """An action that a job needs cannot be had; the text says what would help."""
+    """An action that a job needs is unavailable. The message includes a hint."""
 
 
 class ActionOutOfReach(ActionNotFound):
-    """There may be such an action, but nobody can be asked for it now."""
+    """The action may exist, but its server is unreachable."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Commit:
-    """A commit in a repository on this machine."""
+    """A commit in a local repository."""
 
     git_dir: Path
     id: str
@@ -58,10 +58,11 @@ class _Commit:
 
 @dataclass(frozen=True, slots=True)
 class ActionSources:
-    """`overrides` map `owner/name@ref` to folders. `mirrors` holds git repositories as owner/name or owner/name.git.
+    """The locations from which actions are obtained.
 
-    `url` is what `/owner/name` is added to; without it, or without a `cache`, nothing is fetched. `runner_dir` has the
-    runner program for `coterie/runner`.
+    `overrides` maps `owner/name@ref` to directories. `mirrors` contains Git repositories as owner/name or
+    owner/name.git. `url` is the base URL to which `/owner/name` is appended; nothing is fetched unless both `url` and
+    `cache` are set. `runner_dir` contains the runner program for `coterie/runner`.
     """
 
     overrides: Mapping[str, Path] = field(default_factory=dict[str, Path])
@@ -71,51 +72,51 @@ class ActionSources:
     runner_dir: Path | None = None
 
     def override(self, action: RepositoryAction) -> Path | None:
-        """The folder that stands for the action's repository."""
-        wanted = f"{action.repository.lower()}@{action.ref}"
-        for name, folder in self.overrides.items():
+        """Return the directory that overrides the action's repository, if any."""
+        key = f"{action.repository.lower()}@{action.ref}"
+        for name, directory in self.overrides.items():
             repository, _, ref = name.removeprefix("https://github.com/").partition("@")
-            if f"{repository.lower()}@{ref}" == wanted:
-                return folder
+            if f"{repository.lower()}@{ref}" == key:
+                return directory
         return None
 
     async def lay_out(
-        self, action: RepositoryAction, folder: Path, write: Callable[[str], None], aside: Path | None = None
+        self, action: RepositoryAction, directory: Path, write: Callable[[str], None], staging_dir: Path | None = None
     ) -> Path:
-        """Puts the files of the action's repository below `folder`, where steps can use and change them; answers where.
+        """Copy the action's repository under `directory`, where steps can use and modify it, and return its path.
 
-        `folder` is free of links, unless a step has been there; `aside` is a folder on the same disk that no step
-        reaches, where steps may be at work in `folder`. Raises ActionNotFound.
+        `directory` contains no symlinks unless a step has created them. If steps may be running, pass `staging_dir`: a
+        directory on the same file system that steps cannot access. Raise ActionNotFound on failure.
         """
         if not (_NAME.fullmatch(action.owner) and _NAME.fullmatch(action.name) and _REF.fullmatch(action.ref)):
-            raise ActionNotFound(f"Unable to resolve action `{action}`: no such name can be")
-        dest = folder / action.owner / action.name / quote(action.ref, safe="")
+            raise ActionNotFound(f"Unable to resolve action `{action}`: invalid name")
+        dest = directory / action.owner / action.name / quote(action.ref, safe="")
         if dest.resolve() == dest and dest.exists():
             return dest
-        if aside is None:
-            os.makedirs(folder, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=_UNFINISHED, dir=aside or folder, ignore_cleanup_errors=True) as made:
-            await self._make(action, Path(made) / "it", write)
+        if staging_dir is None:
+            os.makedirs(directory, exist_ok=True)
+        with tempfile.TemporaryDirectory(
+            prefix=_UNFINISHED, dir=staging_dir or directory, ignore_cleanup_errors=True
+        ) as temp_dir:
+            await self._make(action, Path(temp_dir) / "it", write)
             try:
-                place_folder(Path(made) / "it", folder, dest.relative_to(folder).parts)
+                place_folder(Path(temp_dir) / "it", directory, dest.relative_to(directory).parts)
             except (NotADirectoryError, FileNotFoundError):
-                raise ActionNotFound(
-                    f"Unable to lay out action `{action}`: a step has put something else in the place of {dest}"
-                ) from None
+                raise ActionNotFound(f"Unable to download action `{action}`: a step has replaced {dest}") from None
         return dest
 
-    async def _make(self, action: RepositoryAction, new: Path, write: Callable[[str], None]) -> None:
-        """Writes the files into a new folder."""
+    async def _make(self, action: RepositoryAction, dest: Path, write: Callable[[str], None]) -> None:
+        """Write the action's files to `dest`, which must not exist."""
         override = self.override(action)
         if override is not None:
             write(f"Use '{override}' as action repository '{action.repository}@{action.ref}'")
-            await trio.to_thread.run_sync(_copy, override, new)
+            await trio.to_thread.run_sync(_copy, override, dest)
             return
         commit = await self._commit(action, write)
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
         try:
-            os.mkdir(new)
-            await _check_out(commit, new)
+            os.mkdir(dest)
+            await _check_out(commit, dest)
         except GitFailed as error:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
 
@@ -128,46 +129,49 @@ class ActionSources:
                 raise ActionNotFound(f"Unable to resolve action `{action}` in {mirror}: {error}") from None
         if not self.url or self.cache is None:
             raise ActionNotFound(
-                f"Unable to resolve action `{action}`: it is neither built in nor in a mirror on this peer, and "
-                f"actions are not fetched here. {_hint(action)}"
+                f"Unable to resolve action `{action}`: it is not built in, this peer has no mirror of it, and "
+                f"fetching actions is disabled. {_hint(action)}"
             )
         return await self._fetched(action, self.cache / action.owner.lower() / action.name.lower(), write)
 
     def mirror(self, owner: str, name: str) -> Path | None:
-        """The git directory of a repository among the mirrors. The names may come from a workflow as they are."""
+        """Return the Git directory of a mirrored repository, if any. `owner` and `name` may be untrusted input."""
         if self.mirrors is None or not (_NAME.fullmatch(owner) and _NAME.fullmatch(name)):
             return None
-        for folder in (f"{name}.git", name):
-            place = self.mirrors / owner / folder
-            if (place / ".git").exists():
-                return place / ".git"
-            if (place / "HEAD").exists():
-                return place
+        for directory in (f"{name}.git", name):
+            path = self.mirrors / owner / directory
+            if (path / ".git").exists():
+                return path / ".git"
+            if (path / "HEAD").exists():
+                return path
         return None
 
-    async def _fetched(self, action: RepositoryAction, kept: Path, write: Callable[[str], None]) -> _Commit:
+    async def _fetched(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
         url = f"{self.url.rstrip('/')}/{action.repository}"
-        remembered = kept / "refs" / quote(action.ref, safe="")
+        ref_file = cache_dir / "refs" / quote(action.ref, safe="")
         try:
             commit = await _ask(url, action)
         except GitFailed as error:
-            if not remembered.exists():
+            if not ref_file.exists():
                 raise _not_had(f"Unable to resolve action `{action}`: {error}", action) from None
-            commit = remembered.read_text().strip()
-            write(f"##[warning]{url} cannot be reached ({error}): using '{action}' as it was when last fetched")
-        git_dir = kept / f"{commit}.git"
+            commit = ref_file.read_text().strip()
+            write(f"##[warning]cannot reach {url} ({error}); using the last fetched version of '{action}'")
+        git_dir = cache_dir / f"{commit}.git"
         if not git_dir.exists():
             try:
                 await _fetch(url, commit, git_dir)
             except GitFailed as error:
                 raise _not_had(f"Unable to fetch action `{action}`: {error}", action) from None
-            _forget_unused(kept)
+            _forget_unused(cache_dir)
         os.utime(git_dir)
-        _remember(remembered, commit)
+        _remember(ref_file, commit)
         return _Commit(git_dir, commit)
 
     def clean(self, now_s: float) -> None:
-        """Removes what fetches left that were killed; younger ones may be another daemon's. `now_s` is Unix time."""
+        """Remove the leftovers of interrupted fetches. `now_s` is Unix time.
+
+        Recent ones are skipped because another daemon may still be using them.
+        """
         if self.cache is None or not self.cache.is_dir():
             return
         for leftover in self.cache.glob(f"*/*/{_UNFINISHED}*"):
@@ -176,26 +180,29 @@ class ActionSources:
 
 
 def _not_had(message: str, action: RepositoryAction) -> ActionNotFound:
-    kind = ActionOutOfReach if _NO_NETWORK.search(message) else ActionNotFound
-    return kind(f"{message}. {_hint(action)}")
+    error_class = ActionOutOfReach if _NO_NETWORK.search(message) else ActionNotFound
+    return error_class(f"{message}. {_hint(action)}")
 
 
 def _hint(action: RepositoryAction) -> str:
     return (
-        f"Name a folder that stands for it: workflow run --action {action.repository}@{action.ref}=FOLDER, "
-        "or action_overrides in a daemon's settings"
+        "To use a local directory instead, pass `workflow run --action "
+        f"{action.repository}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
     )
 
 
 async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
-    """The commit that a ref stands for: a tag before a branch, as in git. Raises GitFailed, ActionNotFound."""
-    listed = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
+    """Resolve the action's ref to a commit, preferring tags to branches as Git does.
+
+    Raise GitFailed or ActionNotFound on failure.
+    """
+    format_options = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
     names = [f"refs/{kind}/{action.ref}" for kind in ("tags", "heads", "remotes/origin")]
-    found = await git("--git-dir", str(git_dir), "for-each-ref", *listed, *names, timeout_s=LOOK_S_MAX)
-    commits = dict(line.split(" ", 1) for line in found.splitlines())
-    named = next((commits[name] for name in names if name in commits), None)
-    if named is not None:
-        return named
+    output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=LOOK_S_MAX)
+    commits = dict(line.split(" ", 1) for line in output.splitlines())
+    ref_commit = next((commits[name] for name in names if name in commits), None)
+    if ref_commit is not None:
+        return ref_commit
     if not (_COMMIT.fullmatch(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
         raise GitFailed(f"unable to find version `{action.ref}`")
     commit = await git(
@@ -214,82 +221,84 @@ def _check_length(action: RepositoryAction, commit: str) -> None:
 
 
 async def _ask(url: str, action: RepositoryAction) -> str:
-    """Resolves the name at a URL."""
+    """Resolve the action's ref to a commit in the repository at `url`."""
     if _COMMIT.fullmatch(action.ref):
         await trio.lowlevel.checkpoint()
         return action.ref
     names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
-    found = await git("ls-remote", url, *names, timeout_s=LOOK_S_MAX)
-    commits = {name: commit for commit, name in (line.split("\t", 1) for line in found.splitlines())}
-    named = next((commits[name] for name in names if name in commits), None)
-    if named is not None:
-        return named
+    output = await git("ls-remote", url, *names, timeout_s=LOOK_S_MAX)
+    commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.splitlines())}
+    ref_commit = next((commits[name] for name in names if name in commits), None)
+    if ref_commit is not None:
+        return ref_commit
     if _SHORT_COMMIT.fullmatch(action.ref):
         raise ActionNotFound(
-            f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is no tag or branch; if it is the "
-            "shortened version of a commit SHA, which is not supported, please use the full commit SHA instead."
+            f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is not a tag or branch. "
+            "Shortened commit SHAs are not supported; please use the full commit SHA instead."
         )
     raise GitFailed(f"unable to find version `{action.ref}`")
 
 
 async def _fetch(url: str, commit: str, git_dir: Path) -> None:
-    """Makes `git_dir` whole or not at all. Others may do the same at the same time: the first to end counts."""
-    with _made_aside(git_dir) as aside:
-        await git("init", "--quiet", "--bare", str(aside), timeout_s=LOOK_S_MAX)
-        await git("--git-dir", str(aside), "fetch", "--quiet", "--depth=1", url, commit, timeout_s=FETCH_S_MAX)
+    """Create `git_dir` atomically. If several processes do so concurrently, the first to finish wins."""
+    with _made_aside(git_dir) as staging_dir:
+        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=LOOK_S_MAX)
+        await git("--git-dir", str(staging_dir), "fetch", "--quiet", "--depth=1", url, commit, timeout_s=FETCH_S_MAX)
 
 
 @contextmanager
-def _made_aside(folder: Path) -> Generator[Path]:
-    """A new folder that takes the place of `folder` if all goes well, and if that is not there by then."""
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    aside = Path(tempfile.mkdtemp(prefix=_UNFINISHED, dir=folder.parent))
+def _made_aside(directory: Path) -> Generator[Path]:
+    """Yield a staging directory that is renamed to `directory` on success, unless `directory` exists by then."""
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    staging_dir = Path(tempfile.mkdtemp(prefix=_UNFINISHED, dir=directory.parent))
     try:
-        yield aside
+        yield staging_dir
         try:
-            aside.rename(folder)
+            staging_dir.rename(directory)
         except OSError:
-            if not folder.exists():
+            if not directory.exists():
                 raise
     finally:
-        if aside.exists():
-            shutil.rmtree(aside)
+        if staging_dir.exists():
+            shutil.rmtree(staging_dir)
 
 
-def _forget_unused(kept: Path) -> None:
-    """Removes the commits of a repository that nobody has used since long before the newest one came."""
-    used = {git_dir: git_dir.stat().st_mtime for git_dir in kept.glob("*.git")}
-    for git_dir, when in used.items():
-        if when < max(used.values()) - KEPT_S:
+def _forget_unused(cache_dir: Path) -> None:
+    """Remove a repository's commits that were last used more than `RETENTION_S` before the most recent one."""
+    last_used = {git_dir: git_dir.stat().st_mtime for git_dir in cache_dir.glob("*.git")}
+    for git_dir, used_at in last_used.items():
+        if used_at < max(last_used.values()) - KEPT_S:
             shutil.rmtree(git_dir)
 
 
 def _remember(file: Path, commit: str) -> None:
     file.parent.mkdir(exist_ok=True)
-    aside = file.with_name(f"{_UNFINISHED}{os.getpid()}-{file.name}")
-    aside.write_text(commit)
-    aside.replace(file)
+    temp_file = file.with_name(f"{_UNFINISHED}{os.getpid()}-{file.name}")
+    temp_file.write_text(commit)
+    temp_file.replace(file)
 
 
-def _copy(folder: Path, dest: Path) -> None:
-    """Copies a folder without its history. Raises ActionNotFound."""
-    if not folder.is_dir():
-        raise ActionNotFound(f"There is no folder {folder}, which is to stand for an action")
-    if dest.is_relative_to(folder.resolve()):
-        raise ActionNotFound(f"The folder {folder} cannot stand for an action: this job works inside of it")
+def _copy(directory: Path, dest: Path) -> None:
+    """Copy a directory without its Git history. Raise ActionNotFound on failure."""
+    if not directory.is_dir():
+        raise ActionNotFound(f"action override {directory} is not a directory")
+    if dest.is_relative_to(directory.resolve()):
+        raise ActionNotFound(f"cannot use {directory} as an action override: it contains the job's working directory")
     try:
-        shutil.copytree(folder, dest, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".git"))
+        shutil.copytree(directory, dest, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".git"))
     except (OSError, shutil.Error) as error:
-        raise ActionNotFound(f"Unable to copy {folder}, which is to stand for an action: {error}") from None
+        raise ActionNotFound(f"cannot copy action override {directory}: {error}") from None
 
 
 async def _check_out(commit: _Commit, dest: Path) -> None:
-    """Writes the files of a commit into the empty folder `dest`, without filters."""
+    """Check out a commit into the empty directory `dest`, without running filters."""
     index = dest.with_name(f"{dest.name}.index")
-    what = ("checkout", "--force", commit.id, "--", ".")
+    command = ("checkout", "--force", commit.id, "--", ".")
     try:
         with git_view(commit.git_dir) as view:
-            where = ("--git-dir", str(view), "--work-tree", str(dest))
-            await git(*where, *what, timeout_s=FETCH_S_MAX, env={**OURS_ALONE, "GIT_INDEX_FILE": str(index)})
+            location_options = ("--git-dir", str(view), "--work-tree", str(dest))
+            await git(
+                *location_options, *command, timeout_s=FETCH_S_MAX, env={**OURS_ALONE, "GIT_INDEX_FILE": str(index)}
+            )
     finally:
         index.unlink(missing_ok=True)

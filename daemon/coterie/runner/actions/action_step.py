@@ -1,4 +1,4 @@
-"""Carries out a step that uses an action: runs the steps of a composite one, and leaves programs to `program_action`.
+"""Executes a step that uses an action. JavaScript and Docker actions are delegated to `program_action`.
 
 Source: actions/runner, src/Runner.Worker/ActionRunner.cs and Handlers/CompositeActionHandler.cs.
 """
@@ -21,11 +21,11 @@ RunStep = Callable[[JobState, StepScope, StepUse, Stage], Awaitable[None]]
 
 
 _OF_CONTAINERS: Final = ("entryPoint", "args")
-"""Inputs that every action in a container takes."""
+"""Inputs that every Docker action accepts."""
 
 
 async def run_action(step: StepContext, action: FoundAction, run_step: RunStep) -> None:
-    """Runs this stage of the action. Raises ExpressionError, JobStepFailed, StepStopped."""
+    """Run the current stage of the action. Raise ExpressionError, JobStepFailed or StepStopped."""
     reference, definition = action.reference, action.definition
     remote = reference if isinstance(reference, RepositoryAction) else None
     step.github["action_repository"] = remote.repository if remote else ""
@@ -41,10 +41,10 @@ async def run_action(step: StepContext, action: FoundAction, run_step: RunStep) 
         await run_built_in(step, definition, inputs)
         return
     _warn(step, definition)
-    if not isinstance(reference, ImageAction):  # nobody knows what an image takes
-        more = _OF_CONTAINERS if isinstance(definition.runs, Docker) else ()
-        _warn_of_unexpected(step, (*more, *definition.inputs), inputs)
-    assert action.folder is not None, "only built-in actions have no folder"
+    if not isinstance(reference, ImageAction):  # a bare image does not declare its inputs
+        extra_inputs = _OF_CONTAINERS if isinstance(definition.runs, Docker) else ()
+        _warn_of_unexpected(step, (*extra_inputs, *definition.inputs), inputs)
+    assert action.folder is not None, "only built-in actions have no directory"
     match definition.runs:
         case Composite():
             await run_composite(step, definition.outputs, action.folder, inputs, run_step)
@@ -60,21 +60,21 @@ async def run_action(step: StepContext, action: FoundAction, run_step: RunStep) 
 
 
 def inputs_of(step: StepContext, definition: ActionFile | BuiltInAction) -> dict[str, str]:
-    """The inputs that the step gives, and the defaults of the others. Raises ExpressionError."""
+    """Return the step's inputs, with defaults for the missing ones. Raise ExpressionError on failure."""
     inputs = step.texts(step.use.step.with_)
     if isinstance(definition, ActionFile):
-        given = {name.lower() for name in inputs}
-        defaults = {name: known.default for name, known in definition.inputs.items() if name.lower() not in given}
+        supplied = {name.lower() for name in inputs}
+        defaults = {name: spec.default for name, spec in definition.inputs.items() if name.lower() not in supplied}
         inputs.update(step.texts(defaults))
     return inputs
 
 
 def _token_hint(definition: ActionFile, inputs: Mapping[str, str]) -> str:
-    """Many an action cannot do without the token that GitHub gives to each job."""
-    wants = [name for name, known in definition.inputs.items() if "github.token" in str(known.default)]
+    """Return a hint if the action defaults to `github.token` and received none, since many actions require it."""
+    token_inputs = [name for name, spec in definition.inputs.items() if "github.token" in str(spec.default)]
     return (
-        " It was given no GITHUB_TOKEN, which is a secret to be set."
-        if wants and not any(map(inputs.get, wants))
+        " No GITHUB_TOKEN was provided; set it as a secret."
+        if token_inputs and not any(map(inputs.get, token_inputs))
         else ""
     )
 
@@ -83,26 +83,26 @@ def _warn(step: StepContext, definition: ActionFile) -> None:
     action = step.use.action
     if action is not None and isinstance(action.reference, LocalAction) and action.has_pre:
         step.output.warning(f"`pre` execution is not supported for local action from '{action.reference}'")
-    known = {name.lower(): known for name, known in definition.inputs.items()}
+    declared = {name.lower(): spec for name, spec in definition.inputs.items()}
     for name in step.use.step.with_:
-        if name.lower() in known and (message := known[name.lower()].deprecated):
+        if name.lower() in declared and (message := declared[name.lower()].deprecated):
             step.output.warning(f"Input '{name}' has been deprecated with message: {message}")
 
 
 def _warn_of_unexpected(step: StepContext, valid: Sequence[str], inputs: Iterable[str]) -> None:
-    known = {name.lower() for name in valid}
-    if unexpected := [name for name in inputs if name.lower() not in known]:
+    declared = {name.lower() for name in valid}
+    if unexpected := [name for name in inputs if name.lower() not in declared]:
         names, valid_names = "', '".join(unexpected), "', '".join(valid)
         step.output.warning(f"Unexpected input(s) '{names}', valid inputs are ['{valid_names}']")
 
 
 async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping[str, str]) -> None:
-    """Runs the action's part for this stage. Raises JobStepFailed."""
-    part = action.post if step.stage == "post" else action.main
-    assert part is not None, "a stage that an action lacks is not begun"
+    """Run the handler of the current stage. Raise JobStepFailed on failure."""
+    handler = action.post if step.stage == "post" else action.main
+    assert handler is not None, "a stage is only started if the action defines it"
     await step.begin(listed("with", inputs))
     job, effects, container = step.job, step.effects, step.job.tools.containers.job
-    if container is not None:  # the action runs beside it
+    if container is not None:  # built-in actions run outside the job container
         inputs = {name: container.places.outside(value) for name, value in inputs.items()}
     call = ActionCall(
         inputs={name.lower(): value for name, value in inputs.items()},
@@ -127,27 +127,28 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
         path=effects.path,
     )
     try:
-        await part(call)
+        await handler(call)
     except ActionFailed as error:
         raise JobStepFailed(str(error)) from None
-    if container is not None and not all([await container.sees(folder) for folder in effects.path]):
+    if container is not None and not all([await container.sees(directory) for directory in effects.path]):
         step.output.warning(
-            "This sets up a tool of this machine, which the job's container does not see; steps have what its image has"
+            "This action sets up a tool on the host, which is not visible in the job container. Steps can only "
+            "use the tools in the container's image."
         )
 
 
 async def run_composite(
-    step: StepContext, outputs: Mapping[str, str], folder: Path, inputs: Mapping[str, str], run_step: RunStep
+    step: StepContext, outputs: Mapping[str, str], directory: Path, inputs: Mapping[str, str], run_step: RunStep
 ) -> None:
-    """Runs the steps that have something to do in this stage. Raises JobStepFailed, StepStopped."""
+    """Run the nested steps that belong to the current stage. Raise JobStepFailed or StepStopped."""
     await step.begin((*listed("with", inputs), *listed("env", step.env)))
-    scope = _scope(step, folder, inputs)
+    scope = _scope(step, directory, inputs)
     try:
         for use in _steps(step.use.inner, step.stage):
             await run_step(step.job, scope, use, step.stage)
             if scope.is_broken:
                 break
-    finally:  # also of an action that failed or was stopped
+    finally:  # set outputs even if the action failed or was stopped
         if step.stage == "main":
             step.effects.outputs.update(await step.evaluated(lambda: _outputs(step, scope, outputs)))
     if scope.status == "failure":
@@ -156,13 +157,13 @@ async def run_composite(
         raise StepStopped(told=True)
 
 
-def _scope(step: StepContext, folder: Path, inputs: Mapping[str, str]) -> StepScope:
-    """The scope that the steps share: those of the `post` stage still see the results of the steps before them."""
-    before = step.use.inner_scope
+def _scope(step: StepContext, directory: Path, inputs: Mapping[str, str]) -> StepScope:
+    """Create the scope that the nested steps share. The `post` stage sees the results of the earlier stage."""
+    previous = step.use.inner_scope
     step.use.inner_scope = StepScope(
-        github={**step.github, "action_path": str(folder)},
+        github={**step.github, "action_path": str(directory)},
         inputs=inputs,
-        steps=before.steps if before is not None and step.stage == "post" else {},
+        steps=previous.steps if previous is not None and step.stage == "post" else {},
         caller_env={**step.scope.caller_env, **step.own_env},
         status="success",
         path=(*step.scope.path, step.use.step.id),

@@ -1,4 +1,4 @@
-"""Finds the Node.js of this machine that runs an action written in JavaScript."""
+"""Selects the local Node.js executable that runs a JavaScript action."""
 
 import os
 import re
@@ -14,53 +14,55 @@ from coterie.system.locations import home_dir
 
 
 async def node_for(step: StepContext, major: int, env: Mapping[str, str]) -> str:
-    """The first that has the major version of the action or a later one. Raises JobStepFailed.
+    """Return the first Node.js whose major version is at least `major`. Raise JobStepFailed if none is installed.
 
-    Where all are older it is the first, and the log says so: most actions run with it all the same.
+    If all are older, return the first and log a warning, because most actions still work.
     """
-    known = step.job.nodes
-    if major not in known:
-        found: dict[str, str] = {}
+    selected = step.job.nodes
+    if major not in selected:
+        versions: dict[str, str] = {}
         for node in _nodes_here(step.job.setting.base_env.get("PATH", ""), env["PATH"]):
-            found[node] = await _version(step, node, env)
-            if _major(found[node]) >= major:
-                known[major] = node
+            versions[node] = await _version(step, node, env)
+            if _major(versions[node]) >= major:
+                selected[major] = node
                 break
         else:
-            if not found:
+            if not versions:
                 raise JobStepFailed(
-                    "this action is written in JavaScript, and there is no node on this peer; install Node.js"
+                    "cannot run a JavaScript action: node is not installed on this peer; install Node.js"
                 )
-            known[major], has = next(iter(found.items()))
-            step.output.warning(f"This action is written for Node.js {major}, and runs with {has or 'an unknown one'}.")
-    return known[major]
+            selected[major], version = next(iter(versions.items()))
+            step.output.warning(
+                f"This action targets Node.js {major} but is running on {version or 'an unknown version'}."
+            )
+    return selected[major]
 
 
-def _nodes_here(own_path: str, job_path: str) -> Iterator[str]:
-    """The nodes on this machine: that of its search path, then those of version managers, newest first.
+def _nodes_here(host_path: str, job_path: str) -> Iterator[str]:
+    """Yield the `node` on the host's PATH, then those of version managers, newest first.
 
-    One that the job has brought into its PATH counts only where there is none, as it may be old.
+    A `node` that the job added to its PATH may be old, so it is used only if the host's PATH has none.
     """
-    first = shutil.which("node", path=own_path)
+    first = shutil.which("node", path=host_path)
     if first is None:
         yield from filter(None, (shutil.which("node", path=job_path),))
         return
     yield first
     for pattern in TOOLS["node"].elsewhere:
-        for folder in sorted(glob(pattern.format(home=home_dir())), reverse=True):
-            node = os.path.join(folder, "node")
+        for directory in sorted(glob(pattern.format(home=home_dir())), reverse=True):
+            node = os.path.join(directory, "node")
             if os.path.isfile(node) and not os.path.samefile(node, first):
                 yield node
 
 
 def _major(version: str) -> int:
-    found = re.match(r"v(\d+)\.", version)
-    return int(found[1]) if found else 0
+    match = re.match(r"v(\d+)\.", version)
+    return int(match[1]) if match else 0
 
 
 async def _version(step: StepContext, node: str, env: Mapping[str, str]) -> str:
-    """Asks a node for its version, as a process of the job."""
-    said: list[str] = []
+    """Run `node --version` as a job process and return the first line of its output."""
+    output: list[str] = []
     command = JobCommand((node, "--version"), env, step.job.setting.workspace.source)
-    await step.job.tools.processes.run(command, said.append)
-    return said[0] if said else ""
+    await step.job.tools.processes.run(command, output.append)
+    return output[0] if output else ""

@@ -1,4 +1,4 @@
-"""Runs actions that are programs: JavaScript with the node of this machine, and container images.
+"""Runs JavaScript actions, using the local Node.js, and Docker actions.
 
 Source: actions/runner, src/Runner.Worker/Handlers/{NodeScriptActionHandler,ContainerActionHandler}.cs.
 """
@@ -30,16 +30,16 @@ from coterie_protocols.workflow.expressions import evaluate_templates, interpola
 from coterie_protocols.workflow.model import Json
 
 _HARMFUL: Final = "NODE_ICU_DATA"
-"""Another node's data would keep this one from starting."""
+"""Removed from the environment: the ICU data of another Node.js version would prevent startup."""
 
 
-async def run_javascript(step: StepContext, action: JavaScript, folder: Path, inputs: Mapping[str, str]) -> None:
-    """Runs the action's file for this stage. Raises JobStepFailed."""
+async def run_javascript(step: StepContext, action: JavaScript, directory: Path, inputs: Mapping[str, str]) -> None:
+    """Run the action's script for the current stage. Raise JobStepFailed on failure."""
     file = {"pre": action.pre, "main": action.main, "post": action.post}[step.stage]
-    script = folder / (file or "")
+    script = directory / (file or "")
     files = open_files(step)
     container = step.job.tools.containers.job
-    # It listens on this machine's loopback, which no container has.
+    # The service listens on the host's loopback interface, which containers cannot reach.
     service = step.job.tools.service if container is None else None
     env = {
         **step.variables(),
@@ -53,30 +53,34 @@ async def run_javascript(step: StepContext, action: JavaScript, folder: Path, in
         raise JobStepFailed(f"File not found: '{script}'")
     node = await node_for(step, action.node, env) if container is None else await container.node()
     command = JobCommand((node, str(script)), env, step.job.setting.workspace.source)
-    await run_process(step, files, command, step.job.write)  # what went wrong, the action itself points out
+    await run_process(step, files, command, step.job.write)  # the action reports its own errors
 
 
 def input_variables(inputs: Mapping[str, str]) -> dict[str, str]:
-    """The variables in which an action finds its inputs: INPUT_ and the name in upper case, with _ for each blank."""
+    """Return the inputs as environment variables: INPUT_ plus the upper-case name, with spaces replaced by _."""
     return {f"INPUT_{name.replace(' ', '_').upper()}": value for name, value in inputs.items()}
 
 
 _DOCKERFILE: Final = re.compile(r"dockerfile\..*|.*dockerfile", re.IGNORECASE)
 
 
-async def run_docker(step: StepContext, action: Docker, folder: Path, inputs: Mapping[str, str]) -> None:
-    """Runs the action's container for this stage. Raises ExpressionError, JobStepFailed."""
-    given = {name.lower(): value for name, value in inputs.items()}
+async def run_docker(step: StepContext, action: Docker, directory: Path, inputs: Mapping[str, str]) -> None:
+    """Run the action's container for the current stage. Raise ExpressionError or JobStepFailed."""
+    lowercase_inputs = {name.lower(): value for name, value in inputs.items()}
     contexts: dict[str, Json] = {**step.contexts, "inputs": cast(Json, dict(inputs))}
-    own_env = evaluate_templates(action.env, contexts, step.functions())
-    arguments = [interpolate(each, contexts, step.functions()) for each in action.args]
-    entrypoints = {"pre": action.pre, "main": action.entrypoint or given.get("entrypoint"), "post": action.post}
+    action_env = evaluate_templates(action.env, contexts, step.functions())
+    arguments = [interpolate(argument, contexts, step.functions()) for argument in action.args]
+    entrypoints = {
+        "pre": action.pre,
+        "main": action.entrypoint or lowercase_inputs.get("entrypoint"),
+        "post": action.post,
+    }
     containers = step.job.tools.containers
-    creation = await containers.open()  # before the files are made: its user may be anybody
+    factory = await containers.open()  # must precede file creation: the container may run as any user
     files = open_files(step)
     env = {
         **MARKS,
-        **own_env,
+        **action_env,
         **step.container_variables(),
         **input_variables(inputs),
         **{f"STATE_{name}": value for name, value in step.use.state.items()},
@@ -84,11 +88,11 @@ async def run_docker(step: StepContext, action: Docker, folder: Path, inputs: Ma
     }
     await step.begin((*listed("with", inputs), *listed("env", step.env)))
     container = _ActionContainer(
-        creation=creation,
-        image=await _image(step, creation, action, folder),
+        creation=factory,
+        image=await _image(step, factory, action, directory),
         network=tuple(containers.network_options()),
         entrypoint=entrypoints[step.stage],
-        arguments=tuple(arguments or words_of(given.get("args", ""))),
+        arguments=tuple(arguments or words_of(lowercase_inputs.get("args", ""))),
     )
     command = JobCommand((), env, step.job.setting.workspace.source)
     await run_process(step, files, command, step.job.write, container.run)
@@ -96,7 +100,7 @@ async def run_docker(step: StepContext, action: Docker, folder: Path, inputs: Ma
 
 @dataclass(frozen=True, slots=True)
 class _ActionContainer:
-    """One run of an action's image, with the job's folders."""
+    """One run of an action's image, with the job's directories mounted."""
 
     creation: Creation
     image: str
@@ -105,69 +109,69 @@ class _ActionContainer:
     arguments: tuple[str, ...]
 
     async def run(self, command: JobCommand, listener: Listener) -> Exit:
-        """Runs it to its end, with the environment of `command`. The container goes with it."""
-        creation, client = self.creation, self.creation.client
-        places = places_of_action(creation.rules.workspace)
-        env = {name: places.inside(value) for name, value in command.env.items()}
-        given, passed = variable_options(env, client.new_path("env"))
+        """Run the container to completion with the environment of `command`, then remove it."""
+        factory, client = self.creation, self.creation.client
+        paths = places_of_action(factory.rules.workspace)
+        env = {name: paths.inside(value) for name, value in command.env.items()}
+        env_options, client_env = variable_options(env, client.new_path("env"))
         id_file = client.new_path("id")
-        network = self.network or (() if creation.rules.network else ("--network", "none"))
-        ended = False
+        network = self.network or (() if factory.rules.network else ("--network", "none"))
+        finished = False
         try:
             exit_ = await client.run(
-                *("run", "--rm", "--cidfile", str(id_file), "--workdir", places.inside(str(command.cwd))),
+                *("run", "--rm", "--cidfile", str(id_file), "--workdir", paths.inside(str(command.cwd))),
                 *network,
                 *(["--entrypoint", self.entrypoint] if self.entrypoint else []),
-                *(*places.mounts(), *given, *creation.own_options(), self.image, *self.arguments),
-                env=passed,
+                *(*paths.mounts(), *env_options, *factory.own_options(), self.image, *self.arguments),
+                env=client_env,
                 listener=listener,
             )
-            ended = True
+            finished = True
         finally:
-            if not ended and id_file.exists():
+            if not finished and id_file.exists():
                 with trio.CancelScope(shield=True):
-                    await _remove(creation, id_file.read_text().strip())
+                    await _remove(factory, id_file.read_text().strip())
         return exit_
 
 
-async def _remove(creation: Creation, id_: str) -> None:
+async def _remove(factory: Creation, id_: str) -> None:
     try:
-        await creation.client.engine.ask("rm", "--force", "--volumes", id_)
+        await factory.client.engine.ask("rm", "--force", "--volumes", id_)
     except EngineFailed as error:
-        creation.write(f"##[warning]The action's container cannot be removed yet: {error}")
+        factory.write(f"##[warning]cannot remove the action's container yet: {error}")
 
 
-async def _image(step: StepContext, creation: Creation, action: Docker, folder: Path) -> str:
-    """The image of the action; one that is built serves all its stages."""
+async def _image(step: StepContext, factory: Creation, action: Docker, directory: Path) -> str:
+    """Pull or build the action's image. All stages of the action share the image."""
     if not step.use.image:
         if action.image.lower().startswith(IMAGE_PREFIX):
-            step.use.image = await creation.image(ContainerSpec(action.image[len(IMAGE_PREFIX) :]))
+            step.use.image = await factory.image(ContainerSpec(action.image[len(IMAGE_PREFIX) :]))
         elif _DOCKERFILE.fullmatch(Path(action.image).name):
-            step.use.image = await _built(step, creation, folder / action.image)
+            step.use.image = await _built(step, factory, directory / action.image)
         else:
             raise JobStepFailed(f"'{action.image}' should be either '[path]/Dockerfile' or 'docker://image[:tag]'.")
     return step.use.image
 
 
-async def _built(step: StepContext, creation: Creation, dockerfile: Path) -> str:
-    client, root = creation.client, creation.rules.workspace.root.resolve()
+async def _built(step: StepContext, factory: Creation, dockerfile: Path) -> str:
+    client, root = factory.client, factory.rules.workspace.root.resolve()
     context, id_file = client.new_path("context"), client.new_path("image")
     repository = step.job.setting.submission.git.get("repository", "")
     name = hashlib.sha256(f"{repository} {step.use.step.uses} {dockerfile.name}".encode()).hexdigest()[:16]
-    creation.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
+    factory.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
     try:
         await trio.to_thread.run_sync(copy_context, dockerfile.parent, root, context)
-        ended = await client.run(
+        exit_status = await client.run(
             *("build", "--label", f"{ACTION_LABEL}=1", "--tag", f"coterie-action:{name}", "--iidfile", str(id_file)),
-            *creation.rules.build_options(),
+            *factory.rules.build_options(),
             *("--file", str(context / dockerfile.name), str(context)),
-            listener=creation.write,
+            listener=factory.write,
         )
     finally:
-        creation.write("##[endgroup]")
+        factory.write("##[endgroup]")
         await trio.to_thread.run_sync(remove_tree, context)
-    if not ended.ok:
-        raise JobStepFailed(f"The image of the action cannot be built: {ended}")
+    if not exit_status.ok:
+        raise JobStepFailed(f"cannot build the action's image: {exit_status}")
     image = id_file.read_text().strip()
-    creation.images.append(image)
+    factory.images.append(image)
     return image

@@ -1,6 +1,6 @@
-"""Actions that the runner brings along, in place of GitHub's.
+"""Built-in replacements for GitHub's actions.
 
-They leave work on a job's files to `runner/inside`, which has no more rights than the job.
+They delegate work on a job's files to `runner/job_helpers`, which runs with the job's privileges.
 """
 
 from collections.abc import Mapping
@@ -24,11 +24,11 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "astral-sh/setup-uv": "setup_python:SETUP_UV",
     "coterie/runner": "lent_runner:LENT_RUNNER",
 }
-"""The modules by `owner/repository[/path]` in lower case; every version of an action is the same one here."""
+"""`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""
 
 
 def built_in(key: str) -> BuiltInAction | None:
-    """The action of that key, loaded when it is first asked for; None where it is not one of these."""
+    """Import and return the built-in action for `key`, or return None if there is none."""
     if key not in _ACTIONS:
         return None
     module, _, name = _ACTIONS[key].partition(":")
@@ -36,5 +36,5 @@ def built_in(key: str) -> BuiltInAction | None:
 
 
 def is_built_in(key: str) -> bool:
-    """Is there such an action? Loads none."""
+    """Return whether `key` names a built-in action, without importing it."""
     return key in _ACTIONS

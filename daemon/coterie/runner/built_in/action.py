@@ -1,6 +1,6 @@
-"""The interface between the runner and the actions that it brings along, such as `actions/cache`, and their inputs.
+"""The interface between the runner and built-in actions such as `actions/cache`, and helpers that parse inputs.
 
-Inputs are read as GitHub's toolkit reads them: actions/toolkit, packages/core/src/core.ts.
+Inputs are parsed as in GitHub's toolkit: actions/toolkit, packages/core/src/core.ts.
 """
 
 import re
@@ -18,18 +18,18 @@ from coterie_protocols.workflow.model import Json, Submission
 
 
 def _no_mirror(owner: str, name: str) -> None:
-    """Finds no mirror, on a machine without git mirrors."""
+    """Return None. The default for machines without Git mirrors."""
 
 
 @dataclass(slots=True)
 class ActionCall:
-    """One use of a built-in action. `outputs`, `state`, `env` and `path` are for the action to fill in.
+    """One invocation of a built-in action. The action fills in `outputs`, `state`, `env` and `path`.
 
-    `inputs` are those that the step gives, evaluated, under lower-case names. `state` passes from `main` to `post`.
-    `source` is the submitted tree as a tar file. `variables` is the environment that a script would see here.
-    `find_mirror` finds a copy of another repository here. What touches the job's files is done by `processes`, with the
-    job's rights: see `built_in/in_job.py`. `runner_dir` has the runner program of other services; `attempt` counts the
-    machines that have begun this job.
+    `inputs` holds the step's evaluated inputs, with lower-case names. `state` is passed from `main` to `post`. `source`
+    is the tar file of the submitted tree. `variables` is the environment that a script step would have. `find_mirror`
+    locates the local mirror of another repository. All access to the job's files goes through `processes`, with the
+    job's privileges: see `built_in/helper_process.py`. `runner_dir` contains the forge's runner program. `attempt` is
+    the number of machines that have started this job.
     """
 
     inputs: Mapping[str, str]
@@ -55,18 +55,18 @@ class ActionCall:
 
 
 Part = Callable[[ActionCall], Awaitable[None]]
-"""Does the work; raises ActionFailed where the step is to fail."""
+"""Executes one stage of an action. Raises ActionFailed to fail the step."""
 
 
 class ActionFailed(Exception):
-    """The action cannot do what it was asked for; the text is the error for the log."""
+    """A built-in action failed. The message is written to the job's log."""
 
 
 @dataclass(frozen=True, slots=True)
 class BuiltInAction:
-    """An action in Python. `post` runs after the last step of the job, if it is there.
+    """An action implemented in Python. The optional `post` handler runs after the job's last step.
 
-    `inputs` are the names that its `action.yml` lists; where they are, a step is warned of those it gives beside them.
+    `inputs` lists the input names in the action's `action.yml`. If it is not empty, other inputs cause a warning.
     """
 
     main: Part
@@ -78,26 +78,26 @@ _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")
 
 
 def text(call: ActionCall, name: str, default: str = "") -> str:
-    """An input without blanks around it; the default where it is not given or empty."""
+    """Return an input without surrounding whitespace, or `default` if it is missing or empty."""
     return call.inputs.get(name, "").strip() or default
 
 
 def required(call: ActionCall, name: str) -> str:
-    """An input that must be there."""
-    given = text(call, name)
-    if not given:
+    """Return an input. Raise ActionFailed if it is missing or empty."""
+    value = text(call, name)
+    if not value:
         raise ActionFailed(f"Input required and not supplied: {name}")
-    return given
+    return value
 
 
 def flag(call: ActionCall, name: str, default: bool = False) -> bool:
-    """A boolean as YAML 1.2 writes it."""
-    given = text(call, name)
-    if given in _TRUE:
+    """Parse an input as a YAML 1.2 boolean."""
+    value = text(call, name)
+    if value in _TRUE:
         return True
-    if given in _FALSE:
+    if value in _FALSE:
         return False
-    if given:
+    if value:
         raise ActionFailed(
             f'Input does not meet YAML 1.2 "Core Schema" specification: {name}. '
             "Support boolean input list: `true | True | TRUE | false | False | FALSE`"
@@ -106,23 +106,23 @@ def flag(call: ActionCall, name: str, default: bool = False) -> bool:
 
 
 def loose_flag(call: ActionCall, name: str, default: bool = False) -> bool:
-    """A boolean of those actions for which all but `true` means false."""
-    given = text(call, name)
-    return given.lower() == "true" if given else default
+    """Parse a boolean input for the actions that treat every value except `true` as false."""
+    value = text(call, name)
+    return value.lower() == "true" if value else default
 
 
 def lines(call: ActionCall, name: str) -> list[str]:
-    """The lines of an input, without blanks around them, and without empty ones."""
+    """Return the non-empty lines of an input, without surrounding whitespace."""
     stripped = (re.sub(r"^!\s+", "!", line.strip()) for line in text(call, name).split("\n"))
     return [line for line in stripped if line]
 
 
 def whole_number(call: ActionCall, name: str) -> int | None:
-    """The number with which an input begins, None where it is not given."""
-    given = text(call, name)
-    if not given:
+    """Parse the integer at the start of an input. Return None if the input is missing."""
+    value = text(call, name)
+    if not value:
         return None
-    found = re.match(r"[+-]?\d+", given)
-    if found is None:
+    match = re.match(r"[+-]?\d+", value)
+    if match is None:
         raise ActionFailed(f"Invalid {name}")
-    return int(found[0])
+    return int(match[0])

@@ -1,4 +1,4 @@
-"""`actions/cache`, `…/restore` and `…/save`: files that later runs take up; and the `cache` input of the setup actions.
+"""`actions/cache`, `…/restore`, `…/save`, and the `cache` input of the setup actions.
 
 Source: actions/cache, action.yml, {restore,save}/action.yml and src; actions/setup-node, src/cache-{restore,utils}.ts.
 """
@@ -35,7 +35,7 @@ async def _restore_only(call: ActionCall) -> None:
 
 
 async def _restore_and_tell(call: ActionCall) -> str | None:
-    """The key of the cache that was restored, or only looked up."""
+    """Return the key of the cache that was restored (or found, with `lookup-only`), or None on a miss."""
     key, paths = required(call, "key"), lines(call, "path")
     required(call, "path")
     call.state[_KEY] = key
@@ -54,7 +54,7 @@ async def _restore_and_tell(call: ActionCall) -> str | None:
 
 
 async def _bring_best(call: ActionCall, keys: Sequence[str], version: str, compression: str) -> Cache | None:
-    """Restores the best cache that somebody still has."""
+    """Restore the best matching cache that is still available on some member."""
     for cache in matches(call.store.caches(), keys, version, scopes_of(call.submission)):
         if loose_flag(call, "lookup-only"):
             call.write(f"Cache found and can be restored from key: {cache.key}")
@@ -62,11 +62,11 @@ async def _bring_best(call: ActionCall, keys: Sequence[str], version: str, compr
         try:
             blob = await call.store.bring(cache.blob)
         except UserError as error:
-            call.write(f"The cache {cache.key} is gone: {error.message}")
+            call.write(f"Cache {cache.key} is no longer available: {error.message}")
             continue
         try:
-            lent, patterns = await lend(call, blob, "cache"), "\n".join(lines(call, "path"))
-            await in_job(call, "cache.unpack", archive=lent, compression=compression, patterns=patterns)
+            archive, patterns = await lend(call, blob, "cache"), "\n".join(lines(call, "path"))
+            await in_job(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
         except (ActionFailed, UserError) as error:
             call.warn(f"Failed to restore: {error}")
             return None
@@ -76,9 +76,9 @@ async def _bring_best(call: ActionCall, keys: Sequence[str], version: str, compr
 
 
 async def _save_after(call: ActionCall) -> None:
-    """The end of a job that restored: only a job that went well saves, and only what it did not find."""
+    """Save the cache at the end of the job, if the job succeeded and the primary key was a miss."""
     if call.job_status != "success":
-        call.write("The job has not succeeded, not saving cache.")
+        call.write("The job did not succeed, not saving cache.")
         return
     key = call.state.get(_KEY) or text(call, "key")
     if _same_key(call.state.get(_MATCHED, ""), key):
@@ -94,7 +94,7 @@ async def _save_only(call: ActionCall) -> None:
 
 
 async def _save(call: ActionCall, key: str) -> bool:
-    """Saves; what goes wrong is only told, since a job can do without a cache."""
+    """Save the cache and return whether that succeeded. Errors are only warnings, since a cache is optional."""
     try:
         check_keys([key])
         return await _pack(call, key)
@@ -109,15 +109,15 @@ async def _pack(call: ActionCall, key: str) -> bool:
     if await is_kept(call.store, Cache(key, version, scope, Cid(""), 0)):
         call.write(f"Failed to save: Unable to reserve cache with key {key}, another job may be creating this cache.")
         return False
-    place = new_name("cache")
-    out = call.exchange.path(place)
-    answer = await in_job(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
-    if not number_in(answer, "paths"):
+    archive_name = new_name("cache")
+    out = call.exchange.path(archive_name)
+    response = await in_job(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
+    if not number_in(response, "paths"):
         raise ActionFailed(
             "Path Validation Error: Path(s) specified in the action for caching do(es) not exist, "
             "hence no cache is being saved."
         )
-    with call.exchange.taken(place) as file:
+    with call.exchange.taken(archive_name) as file:
         blob = await trio.to_thread.run_sync(call.store.put_file, file)
         call.store.keep_cache(Cache(key, version, scope, blob, file.stat().st_size))
     call.write(f"Cache saved with key: {key}")
@@ -128,8 +128,8 @@ def _compression(call: ActionCall) -> str:
     return "zstd" if shutil.which("zstd", path=call.variables.get("PATH", "")) else "gzip"
 
 
-def _same_key(one: str, other: str) -> bool:
-    return one.casefold() == other.casefold()
+def _same_key(first: str, second: str) -> bool:
+    return first.casefold() == second.casefold()
 
 
 _ENTRY: Final = ("path", "key", "restore-keys")
@@ -148,18 +148,19 @@ _PATHS = "CACHE_PATHS"
 async def restore_packages(
     call: ActionCall, name: str, paths: Sequence[str], files: Sequence[str], fall_back: bool = False
 ) -> None:
-    """Restores `paths` as they were for the same content of `files`: patterns, unless `cache-dependency-path` is given.
+    """Restore `paths` from the cache that is keyed by the content of `files`.
 
-    With `fall_back` one of other files will do as well. Raises ActionFailed where none of the files is there.
+    `files` holds glob patterns; the `cache-dependency-path` input overrides them. With `fall_back`, a cache for
+    different content also matches. Raise ActionFailed if no file matches.
     """
     patterns = text(call, "cache-dependency-path")
     digest = ""
-    for each in [patterns] if patterns else files:
-        digest = digest or await _digest(call, each)
+    for pattern in [patterns] if patterns else files:
+        digest = digest or await _digest(call, pattern)
     if not digest:
-        wanted = patterns.replace("\n", ",") or " or ".join(files)
+        searched = patterns.replace("\n", ",") or " or ".join(files)
         raise ActionFailed(
-            f"No file in {call.workspace.source} matched to [{wanted}], "
+            f"No file in {call.workspace.source} matched to [{searched}], "
             "make sure you have checked out the target repository"
         )
     call.state[_PATHS] = "\n".join(paths)
@@ -170,7 +171,7 @@ async def restore_packages(
 
 
 async def save_packages(call: ActionCall) -> None:
-    """Saves packages at the end of the job, if it went well, and if the same had not been restored."""
+    """Save the package cache at the end of the job, if the job succeeded and the primary key was a miss."""
     if _PATHS in call.state and CACHE.post is not None:
         await CACHE.post(replace(call, inputs={"path": call.state[_PATHS]}))
 

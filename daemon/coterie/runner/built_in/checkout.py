@@ -1,4 +1,4 @@
-"""`actions/checkout`: the submitted source tree in the workspace, as the git repository that it was; or another one.
+"""`actions/checkout`: checks out the submitted source tree as a Git repository, or checks out another repository.
 
 Source: actions/checkout, action.yml and src/input-helper.ts.
 """
@@ -21,62 +21,62 @@ from coterie_protocols.workflow.model import Json
 
 
 async def _check_out(call: ActionCall) -> None:
-    folder = _folder(call)
-    own = str(call.github.get("repository") or "")
-    repository = text(call, "repository", own)
-    is_own = repository.lower() == own.lower()
-    if is_own and call.source is None:
-        raise ActionFailed("the run was submitted without a source tree, so there is nothing to check out")
-    url, ref = "" if is_own else _url(call, repository), text(call, "ref")
-    mirror = None if is_own else call.find_mirror(*repository.split("/"))
-    if call.source is not None and is_own:
+    directory = _folder(call)
+    run_repository = str(call.github.get("repository") or "")
+    repository = text(call, "repository", run_repository)
+    is_run_repository = repository.lower() == run_repository.lower()
+    if is_run_repository and call.source is None:
+        raise ActionFailed("cannot check out: the run was submitted without a source tree")
+    url, ref = "" if is_run_repository else _url(call, repository), text(call, "ref")
+    mirror = None if is_run_repository else call.find_mirror(*repository.split("/"))
+    if call.source is not None and is_run_repository:
         archive = await lend(call, call.source, "source")
     else:
         archive = await _lend_mirror(call, mirror, url, ref) if mirror is not None else ""
     token = text(call, "token", str(call.github.get("token") or ""))
-    answer = await in_job(
+    response = await in_job(
         call,
         "checkout",
         env={TOKEN_VARIABLE: token, KEY_VARIABLE: text(call, "ssh-key")},
-        folder=folder,
+        directory=directory,
         archive=archive,
         url=url,
-        wanted=_wanted(call, "" if is_own and _is_submitted(call, ref) else ref),
+        inputs=_wanted(call, "" if is_run_repository and _is_submitted(call, ref) else ref),
     )
-    call.outputs["commit"] = str(answer.get("commit") or "")
-    call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_own else "")
+    call.outputs["commit"] = str(response.get("commit") or "")
+    call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
 
 
 def _is_submitted(call: ActionCall, ref: str) -> bool:
-    """Does the ref name the pull request that the run is for? Its merge is what was submitted."""
-    own = str(call.github.get("ref") or "")
-    return own.startswith("refs/pull/") and ref in (own, f"{own.removesuffix('merge')}head")
+    """Return whether `ref` names the run's pull request, whose merge commit is the submitted tree."""
+    run_ref = str(call.github.get("ref") or "")
+    return run_ref.startswith("refs/pull/") and ref in (run_ref, f"{run_ref.removesuffix('merge')}head")
 
 
 async def _lend_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> str:
-    """Packs what the job wants of a mirror, since the mirror itself may lie where no job can look."""
-    wants_more = _depth(call) != 1 or loose_flag(call, "fetch-tags")
-    with TemporaryDirectory(prefix="coterie-mirror-") as folder:
-        archive = Path(folder) / "mirror.tar"
+    """Copy the required part of a mirror to the job as an archive, since the job may not have access to the mirror."""
+    needs_full_history = _depth(call) != 1 or loose_flag(call, "fetch-tags")
+    with TemporaryDirectory(prefix="coterie-mirror-") as directory:
+        archive = Path(directory) / "mirror.tar"
         try:
-            await trio.to_thread.run_sync(_pack_mirror, mirror, archive, url, ref, wants_more)
+            await trio.to_thread.run_sync(_pack_mirror, mirror, archive, url, ref, needs_full_history)
         except UserError as error:
             raise ActionFailed(str(error)) from None
         return await lend(call, archive, "mirror")
 
 
-def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, everything: bool) -> None:
+def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: bool) -> None:
     with git_view(mirror) as view:
         name, commit = find_ref(view, ref)
-        append_history(archive, view, everything, commit, name, url)
+        append_history(archive, view, full_history, commit, name, url)
 
 
 def _folder(call: ActionCall) -> str:
     workspace = str(call.workspace.source)
-    folder = os.path.normpath(os.path.join(workspace, text(call, "path")))
-    if not f"{folder}/".startswith(f"{workspace}/"):
-        raise ActionFailed(f"Repository path '{folder}' is not under '{workspace}'")
-    return folder
+    directory = os.path.normpath(os.path.join(workspace, text(call, "path")))
+    if not f"{directory}/".startswith(f"{workspace}/"):
+        raise ActionFailed(f"Repository path '{directory}' is not under '{workspace}'")
+    return directory
 
 
 def _wanted(call: ActionCall, ref: str) -> dict[str, Json]:
@@ -100,7 +100,7 @@ def _wanted(call: ActionCall, ref: str) -> dict[str, Json]:
 
 
 def _url(call: ActionCall, repository: str) -> str:
-    """The URL of another repository."""
+    """Return the URL of another repository."""
     if repository.count("/") != 1 or not all(repository.split("/")):
         raise ActionFailed(f"Invalid repository '{repository}'. Expected format {{owner}}/{{repo}}.")
     server = text(call, "github-server-url", str(call.github.get("server_url") or "https://github.com"))
@@ -116,8 +116,8 @@ def _depth(call: ActionCall) -> int:
 
 
 def _submodules(call: ActionCall) -> str:
-    given = text(call, "submodules").lower()
-    return given if given in ("true", "recursive") else ""
+    mode = text(call, "submodules").lower()
+    return mode if mode in ("true", "recursive") else ""
 
 
 CHECKOUT: Final = BuiltInAction(

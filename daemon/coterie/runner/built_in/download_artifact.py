@@ -1,4 +1,4 @@
-"""`actions/download-artifact` and `actions/upload-artifact/merge`: what jobs of the run have kept, in the workspace.
+"""`actions/download-artifact` and `actions/upload-artifact/merge`.
 
 Source: actions/download-artifact, action.yml and src/download-artifact.ts; actions/upload-artifact, merge/action.yml.
 """
@@ -26,18 +26,18 @@ _BEFORE_5: Final = re.compile(
     r"f023be2c48|f144d3c391|f44cd7b40b|f8e41fbffe|fa0a91b85d|fb598a63ae"
     r")[0-9a-f]{30}"
 )
-"""The names of all releases from 1 to 4, and the commits of most: careful people name an action by its commit."""
+"""The tags of all releases from v1 to v4, and most of their commits, since workflows often pin actions by commit."""
 _ON_MISMATCH: Final = ("ignore", "info", "warn", "error")
 
 
 async def _download(call: ActionCall) -> None:
     on_mismatch = text(call, "digest-mismatch", "error")
-    if on_mismatch not in _ON_MISMATCH:  # a blob is its digest, so there is no mismatch to act upon
+    if on_mismatch not in _ON_MISMATCH:  # blobs are content-addressed, so a mismatch cannot occur
         raise ActionFailed(
             f"Invalid value for 'digest-mismatch': '{on_mismatch}'. Valid options are: {', '.join(_ON_MISMATCH)}"
         )
     merge, unpack = flag(call, "merge-multiple"), not flag(call, "skip-decompress")
-    folder = _folder(call)
+    directory = _folder(call)
     artifacts = _wanted(call)
     if artifacts:
         call.write("Preparing to download the following artifacts:")
@@ -46,79 +46,85 @@ async def _download(call: ActionCall) -> None:
             f"- {artifact.name} (ID: {artifact_number(artifact)}, Size: {artifact.size_bytes}, "
             f"Expected CID: {artifact.blob})"
         )
-    one_is_bare = bool(text(call, "name")) or not _is_before_5(str(call.github.get("action_ref") or ""))
-    together = merge or (len(artifacts) == 1 and one_is_bare)
-    if not (together and unpack):
+    flatten_single = bool(text(call, "name")) or not _is_before_5(str(call.github.get("action_ref") or ""))
+    flatten = merge or (len(artifacts) == 1 and flatten_single)
+    if not (flatten and unpack):
         check_names(artifacts)
     for artifact in artifacts:
-        await unpack_artifact(call, artifact, folder if together else os.path.join(folder, artifact.name), unpack)
+        await unpack_artifact(call, artifact, directory if flatten else os.path.join(directory, artifact.name), unpack)
     call.write(f"Total of {len(artifacts)} artifact(s) downloaded")
-    call.outputs["download-path"] = folder
+    call.outputs["download-path"] = directory
 
 
 def _is_before_5(ref: str) -> bool:
-    """Is it an early version? Up to 4 each artifact that was not asked for by name got a folder, even a single one."""
+    """Return whether `ref` is v4 or older, where even a single artifact gets a subdirectory unless requested by
+    name.
+    """
     return _BEFORE_5.fullmatch(ref) is not None
 
 
 def _folder(call: ActionCall) -> str:
-    given = text(call, "path")
-    if given.startswith("~"):
-        given = call.variables["HOME"] + given[1:]
-    return os.path.normpath(os.path.join(call.workspace.source, given))
+    path = text(call, "path")
+    if path.startswith("~"):
+        path = call.variables["HOME"] + path[1:]
+    return os.path.normpath(os.path.join(call.workspace.source, path))
 
 
 def _wanted(call: ActionCall) -> Sequence[Artifact]:
-    name, numbers, pattern = text(call, "name"), text(call, "artifact-ids"), text(call, "pattern")
+    name, ids, pattern = text(call, "name"), text(call, "artifact-ids"), text(call, "pattern")
     run = text(call, "run-id")
-    own = run in ("", str(call.github.get("run_id") or ""))
-    present = call.store.artifacts() if own else call.store.artifacts_of(run)
-    if name and numbers:
+    is_current_run = run in ("", str(call.github.get("run_id") or ""))
+    available = call.store.artifacts() if is_current_run else call.store.artifacts_of(run)
+    if name and ids:
         raise ActionFailed("Inputs 'name' and 'artifact-ids' cannot be used together. Please specify only one.")
     if name:
-        return _required(present, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}")
-    if numbers:
-        return _numbered(call, present, numbers)
+        return _required(available, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}")
+    if ids:
+        return _numbered(call, available, ids)
     if pattern:
         call.write(f"Filtering artifacts by pattern '{pattern}'")
-        return [artifact for artifact in present if name_matches(artifact.name, pattern)]
+        return [artifact for artifact in available if name_matches(artifact.name, pattern)]
     call.write("No input name, artifact-ids or pattern filtered specified, downloading all artifacts")
-    return present
+    return available
 
 
-def _numbered(call: ActionCall, present: Sequence[Artifact], numbers: str) -> Sequence[Artifact]:
-    wanted = [_number(given.strip()) for given in numbers.split(",") if given.strip()]
-    if not wanted:
+def _numbered(call: ActionCall, available: Sequence[Artifact], ids: str) -> Sequence[Artifact]:
+    requested_ids = [_number(item.strip()) for item in ids.split(",") if item.strip()]
+    if not requested_ids:
         raise ActionFailed("No valid artifact IDs provided in 'artifact-ids' input")
-    found = _required(
-        present,
-        lambda artifact: artifact_number(artifact) in wanted,
+    selected = _required(
+        available,
+        lambda artifact: artifact_number(artifact) in requested_ids,
         "None of the provided artifact IDs were found",
     )
-    missing = set(wanted) - {artifact_number(artifact) for artifact in found}
+    missing = set(requested_ids) - {artifact_number(artifact) for artifact in selected}
     if missing:
         call.warn(f"Could not find the following artifact IDs: {', '.join(map(str, sorted(missing)))}")
-    return found
+    return selected
 
 
-def _number(given: str) -> int:
-    found = re.match(r"\d+", given)
-    if found is None:
-        raise ActionFailed(f"Invalid artifact ID: '{given}'. Must be a number.")
-    return int(found[0])
+def _number(value: str) -> int:
+    match = re.match(r"\d+", value)
+    if match is None:
+        raise ActionFailed(f"Invalid artifact ID: '{value}'. Must be a number.")
+    return int(match[0])
 
 
-def _required(present: Sequence[Artifact], is_wanted: Callable[[Artifact], bool], otherwise: str) -> Sequence[Artifact]:
-    found = [artifact for artifact in present if is_wanted(artifact)]
-    if not found:
-        names = ", ".join(f"{artifact.name} (ID: {artifact_number(artifact)})" for artifact in present)
-        there = f"the run has {names}" if names else "the run has none: does this job `needs` the one that uploads it?"
-        raise ActionFailed(f"Unable to download artifact(s): {otherwise}; {there}")
-    return found
+def _required(
+    available: Sequence[Artifact], predicate: Callable[[Artifact], bool], error_message: str
+) -> Sequence[Artifact]:
+    selected = [artifact for artifact in available if predicate(artifact)]
+    if not selected:
+        names = ", ".join(f"{artifact.name} (ID: {artifact_number(artifact)})" for artifact in available)
+        hint = (
+            f"the run has {names}" if names else "the run has no artifacts; add the uploading job to this job's `needs`"
+        )
+        raise ActionFailed(f"Unable to download artifact(s): {error_message}; {hint}")
+    return selected
 
 
 def check_names(artifacts: Iterable[Artifact]) -> None:
-    """Checks artifacts that give files or folders their names. Raises ActionFailed."""
+    """Validate the names of artifacts that will be used as file or directory names. Raise ActionFailed if invalid."""
     try:
         for artifact in artifacts:
             check_artifact_name(artifact.name)
@@ -126,14 +132,14 @@ def check_names(artifacts: Iterable[Artifact]) -> None:
         raise ActionFailed(error.message) from None
 
 
-async def unpack_artifact(call: ActionCall, artifact: Artifact, folder: str, unpack: bool = True) -> None:
-    """Puts an artifact's files into a folder of the job. Raises ActionFailed where nobody has them any more."""
+async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, unpack: bool = True) -> None:
+    """Extract an artifact into a directory of the job. Raise ActionFailed if no member has it any more."""
     try:
         blob = await call.store.bring(artifact.blob)
     except UserError as error:
         raise ActionFailed(f"Unable to download the artifact '{artifact.name}': {error.message}") from None
-    lent = await lend(call, blob, "artifact")
-    await in_job(call, "artifact.unpack", archive=lent, folder=folder, name=artifact.name, unpack=unpack)
+    archive = await lend(call, blob, "artifact")
+    await in_job(call, "artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack)
 
 
 DOWNLOAD_ARTIFACT: Final = BuiltInAction(
@@ -147,16 +153,16 @@ DOWNLOAD_ARTIFACT: Final = BuiltInAction(
 
 async def _merge(call: ActionCall) -> None:
     name, pattern = text(call, "name", "merged-artifacts"), text(call, "pattern", "*")
-    apart, delete = flag(call, "separate-directories"), flag(call, "delete-merged")
+    separate, delete = flag(call, "separate-directories"), flag(call, "delete-merged")
     artifacts = [artifact for artifact in call.store.artifacts() if name_matches(artifact.name, pattern)]
     if not artifacts:
         raise ActionFailed(f"No artifacts found matching pattern '{pattern}'")
-    if apart:
+    if separate:
         check_names(artifacts)
-    folder = call.exchange.path(new_name("merge"))
+    directory = call.exchange.path(new_name("merge"))
     for artifact in artifacts:
-        await unpack_artifact(call, artifact, f"{folder}/{artifact.name}" if apart else folder)
-    if not await upload_files(call, name, folder, overwrite=False):
+        await unpack_artifact(call, artifact, f"{directory}/{artifact.name}" if separate else directory)
+    if not await upload_files(call, name, directory, overwrite=False):
         raise ActionFailed(f"There are no files in the {len(artifacts)} artifact(s)")
     call.write(f"The {len(artifacts)} artifact(s) have been successfully merged!")
     if delete:
@@ -168,19 +174,19 @@ MERGE_ARTIFACTS: Final = BuiltInAction(main=_merge)
 
 
 MATCH_S_MAX: Final = 0.1
-"""Groups within groups, such as `*(*a)`, can be tried in more ways than there is time."""
+"""The timeout for one match. Nested groups such as `*(*a)` can cause catastrophic backtracking."""
 _FLAGS: Final = fnmatch.BRACE | fnmatch.EXTMATCH | fnmatch.CASE | fnmatch.FORCEUNIX
 
 
 def name_matches(name: str, pattern: str) -> bool:
-    """Does the pattern stand for this name? Raises ActionFailed where that takes too long."""
+    """Return whether `name` matches the glob `pattern`. Raise ActionFailed if matching times out."""
     if pattern.startswith("#"):
         return False  # a comment
-    bare = pattern.lstrip("!")
-    negated = (len(pattern) - len(bare)) % 2 == 1
-    expressions, _ = fnmatch.translate(bare, flags=_FLAGS)
+    positive_pattern = pattern.lstrip("!")
+    negated = (len(pattern) - len(positive_pattern)) % 2 == 1
+    expressions, _ = fnmatch.translate(positive_pattern, flags=_FLAGS)
     try:
-        found = any(regex.fullmatch(each, name, timeout=MATCH_S_MAX) for each in expressions)
+        matched = any(regex.fullmatch(expression, name, timeout=MATCH_S_MAX) for expression in expressions)
     except TimeoutError:
-        raise ActionFailed(f"The pattern '{pattern}' takes too long to match") from None
-    return found != negated
+        raise ActionFailed(f"matching the pattern '{pattern}' timed out") from None
+    return matched != negated

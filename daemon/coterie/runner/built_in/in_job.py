@@ -1,4 +1,6 @@
-"""Has the files of a job handled by a process of that job (`coterie.runner.inside`)."""
+"""Runs the helpers in `coterie.runner.job_helpers` as job processes, so that they access files with the job's
+privileges.
+"""
 
 import json
 import sys
@@ -21,49 +23,49 @@ from coterie_protocols.workflow.model import Json
 async def in_job(
     call: ActionCall, task: str, env: Mapping[str, str] = MappingProxyType({}), **request: Json
 ) -> dict[str, Json]:
-    """Runs a task of `coterie.runner.inside` in the workspace, its output in the log; returns what it answers.
+    """Run a job helper in the workspace, log its output and return its response. Raise ActionFailed on failure.
 
-    The answer comes from the job, and is to be checked as such. Raises ActionFailed.
+    The response comes from the job and must be treated as untrusted input.
     """
-    answers: list[str] = []
+    responses: list[str] = []
 
     def on_line(line: str) -> None:
         if line.startswith(ANSWER):
-            answers.append(line.removeprefix(ANSWER))
+            responses.append(line.removeprefix(ANSWER))
         else:
             call.write(line)
 
     argv = (sys.executable, "-I", "-m", "coterie.runner.inside", task)
     variables = {**call.variables, **env, REQUEST: json.dumps(request)}
     try:
-        ended = await call.processes.run(
+        exit_status = await call.processes.run(
             JobCommand(argv, variables, call.workspace.source), Listener(on_line, cutter=call.masker)
         )
     except (CannotStart, SupervisorLost) as error:
         raise ActionFailed(str(error)) from None
-    answer = _decoded(answers[-1]) if answers else None
-    if answer is None:
-        raise ActionFailed(f"the work on the job's files did not come to its end: {ended}")
-    if "failed" in answer:
-        raise ActionFailed(str(answer["failed"]))
-    return answer
+    response = _decoded(responses[-1]) if responses else None
+    if response is None:
+        raise ActionFailed(f"the job helper process exited without a response: {exit_status}")
+    if "failed" in response:
+        raise ActionFailed(str(response["failed"]))
+    return response
 
 
 def _decoded(line: str) -> dict[str, Json] | None:
     with suppress(ValueError):
-        answer: Json = json.loads(line)
-        if isinstance(answer, dict):
-            return answer
+        response: Json = json.loads(line)
+        if isinstance(response, dict):
+            return response
     return None
 
 
 def new_name(kind: str) -> str:
-    """A name that no file of the exchange has."""
+    """Return a unique name for a file in the exchange directory."""
     return f"{kind}-{uuid4().hex}"
 
 
 async def lend(call: ActionCall, file: Path, kind: str) -> str:
-    """The path of a copy of the daemon's `file`, for the job. Raises ActionFailed, DiskFailed."""
+    """Copy a daemon file to the exchange directory and return the copy's path. Raise ActionFailed or DiskFailed."""
     name = new_name(kind)
     try:
         await trio.to_thread.run_sync(call.exchange.lend, file, name, trio.from_thread.check_cancelled)
@@ -72,7 +74,7 @@ async def lend(call: ActionCall, file: Path, kind: str) -> str:
     return call.exchange.path(name)
 
 
-def number_in(answer: dict[str, Json], name: str) -> int:
-    """A whole number of the job's answer, 0 where it is none."""
-    value = answer.get(name)
+def number_in(response: dict[str, Json], name: str) -> int:
+    """Return an integer field of a helper's response, or 0 if it is missing or not an integer."""
+    value = response.get(name)
     return value if isinstance(value, int) else 0

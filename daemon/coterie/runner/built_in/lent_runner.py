@@ -1,6 +1,8 @@
-"""`coterie/runner`: lends this machine to a job of GitHub, Gitea or Forgejo, by the runner program of its owner.
+"""`coterie/runner`: acts as a self-hosted runner for one GitHub, Gitea or Forgejo job, using the forge's runner
+program.
 
-Submitted by the daemon that listens to their queues, and by nobody's workflow: `secret` registers one runner, once.
+Only the daemon that polls the forge's job queue submits this action; user workflows do not. `secret` is a single-use
+runner registration.
 """
 
 from typing import Final
@@ -11,25 +13,27 @@ from coterie.runner.inside.runner_program import SECRET
 
 KINDS: Final = ("github", "gitea", "forgejo")
 _MEANING: Final = {
-    1: "it could not go on",
-    5: "another runner of its name is connected",
-    7: "it is too old for GitHub: unpack the newest actions/runner in `runner_dir`",
+    1: "unrecoverable error",
+    5: "another runner with the same name is connected",
+    7: "GitHub no longer supports this version; extract the latest actions/runner into `runner_dir`",
 }
-"""Exit codes of GitHub's program (actions/runner, Constants.cs); its run.sh turns most of them into 0."""
+"""Exit codes of GitHub's runner (actions/runner, Constants.cs). Its run.sh maps most of them to 0."""
 
 
 async def _run(call: ActionCall) -> None:
     kind, secret = call.inputs.get("kind", ""), call.inputs.get("secret", "")
     if kind not in KINDS or not secret:
-        raise ActionFailed(f"`kind` is one of {', '.join(KINDS)}, and `secret` registers a runner")
+        raise ActionFailed(f"`kind` must be one of {', '.join(KINDS)}, and `secret` must contain a runner registration")
     if call.runner_dir is None:
-        raise ActionFailed("this machine has no runner program: its owner names one by the setting `runner_dir`")
+        raise ActionFailed("no runner program is configured on this machine; set `runner_dir`")
     if call.attempt > 1:
-        raise ActionFailed("another machine has begun this runner, and a registration is good for one")
-    answer = await in_job(call, "runner_program", {SECRET: secret}, kind=kind, folder=str(call.runner_dir))
-    code = number_in(answer, "code")
+        raise ActionFailed("another machine already started this runner, and a registration can be used only once")
+    response = await in_job(call, "runner_program", {SECRET: secret}, kind=kind, directory=str(call.runner_dir))
+    code = number_in(response, "code")
     if code:
-        raise ActionFailed(f"the runner program ended with {code}{f': {_MEANING[code]}' if code in _MEANING else ''}")
+        raise ActionFailed(
+            f"the runner program exited with code {code}{f': {_MEANING[code]}' if code in _MEANING else ''}"
+        )
 
 
 LENT_RUNNER: Final = BuiltInAction(main=_run, inputs=("kind", "secret"))

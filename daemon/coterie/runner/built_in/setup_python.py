@@ -1,4 +1,4 @@
-"""`actions/setup-python`, `astral-sh/setup-uv`: a Python of this machine in an environment of the job, and its uv.
+"""`actions/setup-python` and `astral-sh/setup-uv`: provide a local Python, in a per-job virtual environment, and uv.
 
 Source: actions/setup-python, action.yml and src/{setup-python,find-python}.ts; astral-sh/setup-uv, action.yml and src.
 """
@@ -22,28 +22,28 @@ _PYTHON_CACHES: Final = {
     "pipenv": (("~/.local/share/virtualenvs",), ("**/Pipfile.lock",)),
     "poetry": (("~/.cache/pypoetry",), ("**/poetry.lock",)),
 }
-"""The folders of package managers' downloads, and the files that list them."""
+"""The cache directories and dependency files of each package manager."""
 _PYTHON_REQUIRED: Final = re.compile(r'^[^\S\n]*requires-python\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
 async def _set_up_python(call: ActionCall) -> None:
     ranges = lines(call, "python-version") or _python_from_file(call)
-    made = await _make_environments(call, ranges, may_fetch=False) or await fetched_once(
+    response = await _make_environments(call, ranges, may_fetch=False) or await fetched_once(
         call, "python", ranges, (FETCHED, "uv"), lambda: _make_environments(call, ranges, may_fetch=True)
     )
-    folder = str(made["folder"])
-    call.outputs.update({"python-version": str(made["version"]), "python-path": f"{folder}/bin/python"})
+    directory = str(response["folder"])
+    call.outputs.update({"python-version": str(response["version"]), "python-path": f"{directory}/bin/python"})
     if loose_flag(call, "update-environment", True):
-        call.path.extend(f"{each}/bin" for each in cast(list[object], made["folders"]))
+        call.path.extend(f"{environment_dir}/bin" for environment_dir in cast(list[object], response["folders"]))
         for name in ("pythonLocation", "Python_ROOT_DIR", "Python3_ROOT_DIR"):
-            call.env[name] = folder
+            call.env[name] = directory
     manager = text(call, "cache")
     if manager:
         if manager not in _PYTHON_CACHES:
             raise ActionFailed(f"Caching for '{manager}' is not supported")
         paths, files = _PYTHON_CACHES[manager]
         await restore_packages(
-            call, f"setup-python-Linux-python-{made['version']}-{manager}", paths, files, fall_back=manager == "pip"
+            call, f"setup-python-Linux-python-{response['version']}-{manager}", paths, files, fall_back=manager == "pip"
         )
 
 
@@ -61,14 +61,16 @@ async def _make_environments(call: ActionCall, ranges: list[str], may_fetch: boo
 
 
 def _python_from_file(call: ActionCall) -> list[str]:
-    """The version that a file of the workspace names; without one any will do."""
-    named = read_version_file(call, "python-version-file")
-    content = named[1] if named else read_project_file(call, call.workspace.source / ".python-version") or ""
-    if named and named[0].suffix == ".toml":
-        found = _PYTHON_REQUIRED.search(content)
-        return [found[1]] if found else ["x"]
-    listed = [line.strip() for line in content.splitlines() if line.strip() and not line.startswith("#")]
-    return listed[:1] or ["x"]
+    """Read the Python version from a file in the workspace. Default to any version."""
+    version_file = read_version_file(call, "python-version-file")
+    content = (
+        version_file[1] if version_file else read_project_file(call, call.workspace.source / ".python-version") or ""
+    )
+    if version_file and version_file[0].suffix == ".toml":
+        match = _PYTHON_REQUIRED.search(content)
+        return [match[1]] if match else ["x"]
+    versions = [line.strip() for line in content.splitlines() if line.strip() and not line.startswith("#")]
+    return versions[:1] or ["x"]
 
 
 SETUP_PYTHON: Final = BuiltInAction(_set_up_python, post=save_packages)
@@ -79,14 +81,14 @@ _UV_FILES: Final = "**/*requirements*.txt\n**/*requirements*.in\n**/*constraints
 
 
 async def _set_up_uv(call: ActionCall) -> None:
-    folder = os.path.join(str(call.workspace.source), text(call, "working-directory"))
-    venv = os.path.join(folder, text(call, "venv-path", ".venv")) if loose_flag(call, "activate-environment") else ""
-    range_ = text(call, "version") or _uv_from_file(call, Path(folder))
+    directory = os.path.join(str(call.workspace.source), text(call, "working-directory"))
+    venv = os.path.join(directory, text(call, "venv-path", ".venv")) if loose_flag(call, "activate-environment") else ""
+    range_ = text(call, "version") or _uv_from_file(call, Path(directory))
     range_ = "x" if range_.startswith("latest") else range_.removeprefix("==")
     version = text(call, "python-version")
     if version:
         call.env["UV_PYTHON"] = version
-    answer = await in_job(
+    response = await in_job(
         call,
         "python_setup.set_up_uv",
         env=dict(call.env),
@@ -95,13 +97,13 @@ async def _set_up_uv(call: ActionCall) -> None:
         tools=str(call.workspace.tools),
         venv=venv,
     )
-    programs = f"{answer['folder']}/bin"
-    call.path.extend((str(answer["pythons"]), f"{call.workspace.home}/.local/bin", programs))
+    bin_dir = f"{response['folder']}/bin"
+    call.path.extend((str(response["pythons"]), f"{call.workspace.home}/.local/bin", bin_dir))
     call.outputs.update(
         {
-            "uv-version": str(answer["version"]),
-            "uv-path": f"{programs}/uv",
-            "uvx-path": f"{programs}/uvx",
+            "uv-version": str(response["version"]),
+            "uv-path": f"{bin_dir}/uv",
+            "uvx-path": f"{bin_dir}/uvx",
             "python-version": version,
             "cache-hit": "false",
         }
@@ -114,23 +116,23 @@ async def _set_up_uv(call: ActionCall) -> None:
 
 
 async def _restore_for_uv(call: ActionCall, python: str) -> None:
-    place = text(call, "cache-local-path") or call.variables.get("UV_CACHE_DIR", "~/.cache/uv")
+    cache_dir = text(call, "cache-local-path") or call.variables.get("UV_CACHE_DIR", "~/.cache/uv")
     if text(call, "cache-local-path"):
-        call.env["UV_CACHE_DIR"] = place
+        call.env["UV_CACHE_DIR"] = cache_dir
     name = "-".join(filter(None, ("setup-uv-Linux", python, text(call, "cache-suffix"))))
-    await restore_packages(call, name, [place], ["\n".join(lines(call, "cache-dependency-glob")) or _UV_FILES])
+    await restore_packages(call, name, [cache_dir], ["\n".join(lines(call, "cache-dependency-glob")) or _UV_FILES])
 
 
-def _uv_from_file(call: ActionCall, folder: Path) -> str:
-    """Reads the version that the project asks for; the newest will do without."""
-    found = read_version_file(call, "version-file")
-    if found is not None:
-        required = _UV_REQUIRED.search(found[1])
-        return required[1] if required else tool_version(found[1], "uv")
+def _uv_from_file(call: ActionCall, directory: Path) -> str:
+    """Read the uv version that the project requires. Default to any version."""
+    version_file = read_version_file(call, "version-file")
+    if version_file is not None:
+        match = _UV_REQUIRED.search(version_file[1])
+        return match[1] if match else tool_version(version_file[1], "uv")
     for name in ("uv.toml", "pyproject.toml"):
-        required = _UV_REQUIRED.search(read_project_file(call, folder / name) or "")
-        if required is not None:
-            return required[1]
+        match = _UV_REQUIRED.search(read_project_file(call, directory / name) or "")
+        if match is not None:
+            return match[1]
     return "x"
 
 

@@ -1,4 +1,4 @@
-"""`actions/setup-node`, `actions/setup-go`, `actions/setup-java`: a Node.js, a Go or a JDK that this machine has.
+"""`actions/setup-node`, `actions/setup-go` and `actions/setup-java`, using the toolchains installed on this machine.
 
 Source: actions/setup-{node,go,java}, action.yml and src.
 """
@@ -29,21 +29,21 @@ _NODE_LTS: Final = {
     "jod": 22,
     "krypton": 24,
 }
-"""Lines with long-term support, by the names of nodejs.org/dist/index.json. Later ones are even numbers as well."""
+"""LTS release lines by their code names in nodejs.org/dist/index.json. Later LTS lines also have even numbers."""
 _NODE_CACHES: Final = {
     "npm": (("~/.npm",), ("package-lock.json", "npm-shrinkwrap.json", "yarn.lock")),
     "yarn": (("~/.cache/yarn", "~/.yarn/berry/cache"), ("yarn.lock",)),
     "pnpm": (("~/.local/share/pnpm/store",), ("pnpm-lock.yaml",)),
 }
-"""The folders of package managers' downloads, and their lock files."""
+"""The cache directories and lock files of each package manager."""
 _NPM: Final = re.compile(r"\^?npm(@.*)?")
 
 
 async def _set_up_node(call: ActionCall) -> None:
     range_ = _node_range(text(call, "node-version") or _node_from_file(call))
-    version, folder = (await set_up_tool(call, "node", range_))[0]
+    version, directory = (await set_up_tool(call, "node", range_))[0]
     call.outputs["node-version"] = f"v{version}"
-    call.env["npm_config_prefix"] = folder  # where `npm install --global` puts what later steps shall find
+    call.env["npm_config_prefix"] = directory  # so that later steps find what `npm install --global` installs
     if text(call, "registry-url"):
         _write_npmrc(call, text(call, "registry-url"))
     manager = text(call, "cache") or _declared_manager(call)
@@ -54,34 +54,34 @@ async def _set_up_node(call: ActionCall) -> None:
 
 
 def _node_from_file(call: ActionCall) -> str:
-    """Reads the version from a file of the workspace; any version will do without one."""
-    found = read_version_file(call, "node-version-file")
-    if found is None:
+    """Read the Node.js version from a file in the workspace. Default to any version."""
+    version_file = read_version_file(call, "node-version-file")
+    if version_file is None:
         return "x"
-    version = node_version(found[1])
+    version = node_version(version_file[1])
     if not version:
-        call.write(f"##[warning]Could not determine node version from {found[0]}. Falling back")
+        call.write(f"##[warning]Could not determine node version from {version_file[0]}. Falling back")
     return version or "x"
 
 
-def _node_range(wanted: str) -> str:
-    """A range of numbers for what the action calls by names."""
-    if wanted in _ANY_NODE:
+def _node_range(requested: str) -> str:
+    """Convert an alias such as `latest` or `lts/iron` to a version range."""
+    if requested in _ANY_NODE:
         return "x"
-    name = wanted.lower().removeprefix("lts/")
-    if name == wanted.lower():
-        return wanted
+    name = requested.lower().removeprefix("lts/")
+    if name == requested.lower():
+        return requested
     if name == "*":
         return " || ".join(str(major) for major in range(4, 100, 2))
     if re.fullmatch(r"-\d+", name) and int(name[1:]) < len(_NODE_LTS):
-        return str(sorted(_NODE_LTS.values())[int(name) - 1])  # so many lines before the latest
+        return str(sorted(_NODE_LTS.values())[int(name) - 1])  # lts/-n is the nth line before the latest
     if name not in _NODE_LTS:
-        raise ActionFailed(f"Unable to find LTS release '{name}' for Node version '{wanted}'.")
+        raise ActionFailed(f"Unable to find LTS release '{name}' for Node version '{requested}'.")
     return str(_NODE_LTS[name])
 
 
 def _write_npmrc(call: ActionCall, registry: str) -> None:
-    """The registry, with a token that npm takes from NODE_AUTH_TOKEN."""
+    """Write an .npmrc for `registry` that takes the token from NODE_AUTH_TOKEN."""
     registry = registry.rstrip("/") + "/"
     scope = text(call, "scope")
     if not scope and "npm.pkg.github.com" in registry:
@@ -91,19 +91,19 @@ def _write_npmrc(call: ActionCall, registry: str) -> None:
     name = new_name("npmrc")
     call.exchange.make(name, content.encode())
     call.env["NPM_CONFIG_USERCONFIG"] = call.exchange.path(name)
-    # Without a value npm takes no step, not even one that needs no token.
+    # If the variable is unset, every npm command fails, even those that need no token.
     call.env["NODE_AUTH_TOKEN"] = call.variables.get("NODE_AUTH_TOKEN") or "XXXXX-XXXXX-XXXXX-XXXXX"
 
 
 def _declared_manager(call: ActionCall) -> str:
-    """npm, where the package says that it wants that, and nobody said that it is not to be cached."""
+    """Return "npm" if package.json declares it as the package manager and automatic caching is enabled."""
     if not loose_flag(call, "package-manager-cache", True):
         return ""
     package: Any = None
     with suppress(ValueError):
         package = json.loads(read_project_file(call, call.workspace.source / "package.json") or "null")
-    named = cast(dict[str, Any], package).get("packageManager") if isinstance(package, dict) else None
-    return "npm" if isinstance(named, str) and _NPM.fullmatch(named) else ""
+    manager = cast(dict[str, Any], package).get("packageManager") if isinstance(package, dict) else None
+    return "npm" if isinstance(manager, str) and _NPM.fullmatch(manager) else ""
 
 
 SETUP_NODE: Final = BuiltInAction(main=_set_up_node, post=save_packages)
@@ -126,15 +126,18 @@ async def _set_up_go(call: ActionCall) -> None:
 
 
 def _go_from_file(call: ActionCall) -> str:
-    """Reads the version from a file of the workspace: any from there on will do for a module. Without one any will."""
-    found = read_version_file(call, "go-version-file")
-    if found is None:
+    """Read the Go version from a file in the workspace. Default to any version.
+
+    The version in go.mod or go.work is treated as a minimum.
+    """
+    version_file = read_version_file(call, "go-version-file")
+    if version_file is None:
         return "x"
-    path, content = found
+    path, content = version_file
     if path.name not in ("go.mod", "go.work"):
         return tool_version(content, "golang")
-    wanted = _GO_DIRECTIVE.search(content)
-    return f">={wanted[1]}" if wanted else "x"
+    match = _GO_DIRECTIVE.search(content)
+    return f">={match[1]}" if match else "x"
 
 
 SETUP_GO: Final = BuiltInAction(main=_set_up_go, post=save_packages)
@@ -145,16 +148,18 @@ _JAVA_CACHES: Final = {
     "gradle": (("~/.gradle/caches", "~/.gradle/wrapper"), ("**/*.gradle*\n**/gradle-wrapper.properties",)),
     "sbt": (("~/.ivy2/cache", "~/.sbt", "~/.cache/coursier"), ("**/*.sbt\n**/project/build.properties",)),
 }
-"""The folders of build tools' downloads, and the files that list them."""
+"""The cache directories and dependency files of each build tool."""
 
 
 async def _set_up_java(call: ActionCall) -> None:
     ranges = lines(call, "java-version") or _java_from_file(call)
-    found = await set_up_tool(call, "java", *(range_.removesuffix("-ea") for range_ in ranges))
-    for version, folder in found:
-        call.env[f"JAVA_HOME_{version.partition('.')[0]}_{architecture().upper()}"] = folder
-        call.env["JAVA_HOME"] = folder
-    call.outputs.update({"version": found[-1][0], "path": found[-1][1], "distribution": text(call, "distribution")})
+    installations = await set_up_tool(call, "java", *(range_.removesuffix("-ea") for range_ in ranges))
+    for version, directory in installations:
+        call.env[f"JAVA_HOME_{version.partition('.')[0]}_{architecture().upper()}"] = directory
+        call.env["JAVA_HOME"] = directory
+    call.outputs.update(
+        {"version": installations[-1][0], "path": installations[-1][1], "distribution": text(call, "distribution")}
+    )
     tool = text(call, "cache")
     if tool:
         if tool not in _JAVA_CACHES:
@@ -163,13 +168,13 @@ async def _set_up_java(call: ActionCall) -> None:
 
 
 def _java_from_file(call: ActionCall) -> list[str]:
-    found = read_version_file(call, "java-version-file")
-    if found is None:
+    version_file = read_version_file(call, "java-version-file")
+    if version_file is None:
         raise ActionFailed("java-version or java-version-file input expected")
-    named = re.search(r"\d+(?:\.\d+)*", tool_version(found[1], "java|java="))
-    if named is None:
-        raise ActionFailed(f"No supported version was found in file {found[0]}")
-    return [named[0]]
+    match = re.search(r"\d+(?:\.\d+)*", tool_version(version_file[1], "java|java="))
+    if match is None:
+        raise ActionFailed(f"No supported version was found in file {version_file[0]}")
+    return [match[0]]
 
 
 SETUP_JAVA: Final = BuiltInAction(main=_set_up_java, post=save_packages)

@@ -1,4 +1,4 @@
-"""Finds tools of this machine for a job. What the machine lacks is fetched once, and then kept as a cache."""
+"""Locates toolchains for a job. A missing toolchain is downloaded once and then stored as a cache."""
 
 import platform
 import re
@@ -16,37 +16,42 @@ T = TypeVar("T")
 
 
 async def set_up_tool(call: ActionCall, tool: str, *ranges: str) -> list[tuple[str, str]]:
-    """The version and the folder of what fits each range; the programs lie in `bin` there. Raises ActionFailed.
+    """Return the version and directory of the installation that matches each range. Raise ActionFailed on failure.
 
-    The first of the search path of later steps is that of the last range.
+    Executables are in the directory's `bin`. The last range comes first in the PATH of later steps.
     """
-    found = await _find(call, tool, ranges, may_fetch=False)
-    if not all(version for version, _ in found):
-        found = await fetched_once(call, tool, ranges, (tool,), lambda: _find(call, tool, ranges, may_fetch=True))
-    call.path.extend(f"{folder}/bin" for _, folder in found)
-    return found
+    installations = await _find(call, tool, ranges, may_fetch=False)
+    if not all(version for version, _ in installations):
+        installations = await fetched_once(
+            call, tool, ranges, (tool,), lambda: _find(call, tool, ranges, may_fetch=True)
+        )
+    call.path.extend(f"{directory}/bin" for _, directory in installations)
+    return installations
 
 
 async def fetched_once(
-    call: ActionCall, tool: str, ranges: Iterable[str], folders: Iterable[str], fetch: Callable[[], Awaitable[T]]
+    call: ActionCall, tool: str, ranges: Iterable[str], directories: Iterable[str], fetch: Callable[[], Awaitable[T]]
 ) -> T:
-    """Returns what `fetch` does. What it leaves in these `folders` of tools, later jobs of this machine find there."""
-    wanted = re.sub(r"[^\w.]+", "_", "-".join(ranges))
-    paths = "\n".join(f"{call.workspace.tools}/{folder}" for folder in folders)
-    cache = {"path": paths, "key": f"fetched-{tool}-{platform.node()}-{wanted}"}
+    """Return the result of `fetch`, caching the tool `directories` that it fills for later jobs on this machine."""
+    key_suffix = re.sub(r"[^\w.]+", "_", "-".join(ranges))
+    paths = "\n".join(f"{call.workspace.tools}/{directory}" for directory in directories)
+    cache = {"path": paths, "key": f"fetched-{tool}-{platform.node()}-{key_suffix}"}
     outputs: dict[str, str] = {}
-    aside = replace(call, inputs=cache, outputs=outputs, state={})  # the step's own outputs tell of its `cache` input
-    await CACHE_RESTORE.main(aside)
-    fetched = await fetch()
+    cache_call = replace(call, inputs=cache, outputs=outputs, state={})  # the step's outputs describe its `cache` input
+    await CACHE_RESTORE.main(cache_call)
+    result = await fetch()
     if "cache-matched-key" not in outputs:
-        await CACHE_SAVE.main(aside)
-    return fetched
+        await CACHE_SAVE.main(cache_call)
+    return result
 
 
 async def _find(call: ActionCall, tool: str, ranges: tuple[str, ...], may_fetch: bool) -> list[tuple[str, str]]:
-    wanted: list[Json] = [*ranges]
+    requested: list[Json] = [*ranges]
     home, tools = str(home_dir()), str(call.workspace.tools)
-    answer = await in_job(
-        call, "tool_setup.set_up_tools", tool=tool, ranges=wanted, home=home, tools=tools, may_fetch=may_fetch
+    response = await in_job(
+        call, "tool_setup.set_up_tools", tool=tool, ranges=requested, home=home, tools=tools, may_fetch=may_fetch
     )
-    return [(str(each["version"]), str(each["folder"])) for each in cast(list[dict[str, Any]], answer["found"])]
+    return [
+        (str(installation["version"]), str(installation["folder"]))
+        for installation in cast(list[dict[str, Any]], response["found"])
+    ]

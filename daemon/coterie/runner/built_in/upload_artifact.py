@@ -1,4 +1,4 @@
-"""`actions/upload-artifact`: keeps files of a job for the jobs after it, and for people.
+"""`actions/upload-artifact`: stores a job's files for later jobs and for download.
 
 Source: actions/upload-artifact, action.yml and src.
 """
@@ -22,7 +22,7 @@ TAKEN: Final = "an artifact with this name already exists on the workflow run"
 
 
 async def keep_artifact(store: ArtifactStore, name: str, file: Path, overwrite: bool) -> Artifact:
-    """Keeps a zip file under a name that is free, or is to be overwritten. Raises ActionFailed, UserError."""
+    """Store a zip file as an artifact. Raise ActionFailed if the name is taken, or UserError if it is invalid."""
     check_artifact_name(name)
     if not overwrite and store.is_taken(name):
         raise ActionFailed(f"{TAKEN}: {name!r}")
@@ -38,27 +38,28 @@ _IF_NONE: Final = ("warn", "error", "ignore")
 
 async def _upload(call: ActionCall) -> None:
     name, patterns = text(call, "name", "artifact"), required(call, "path")
-    if_none = text(call, "if-no-files-found", "warn")
-    if if_none not in _IF_NONE:
+    no_files_policy = text(call, "if-no-files-found", "warn")
+    if no_files_policy not in _IF_NONE:
         raise ActionFailed(
-            f"Unrecognized if-no-files-found input. Provided: {if_none}. Available options: {','.join(_IF_NONE)}"
+            f"Unrecognized if-no-files-found input. Provided: {no_files_policy}. "
+            f"Available options: {','.join(_IF_NONE)}"
         )
     overwrite = flag(call, "overwrite")
-    found = await upload_files(call, name, patterns, overwrite, archive=flag(call, "archive", True))
-    if not found:
-        _tell_none(call, if_none, patterns)
+    uploaded = await upload_files(call, name, patterns, overwrite, archive=flag(call, "archive", True))
+    if not uploaded:
+        _tell_none(call, no_files_policy, patterns)
 
 
 async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bool, archive: bool = True) -> bool:
-    """Keeps what the patterns stand for, and sets the outputs; False where they stand for nothing.
+    """Upload the files that match `patterns` and set the outputs. Return False if nothing matches.
 
-    Without `archive` it is one file, which gives the artifact its name. Raises ActionFailed.
+    Without `archive`, a single file is uploaded and the artifact is named after it. Raise ActionFailed on failure.
     """
-    whole_number(call, "retention-days")  # an artifact stays for as long as its run is known
-    place = new_name("artifact")
-    out = call.exchange.path(place)
+    whole_number(call, "retention-days")  # only validated: an artifact is retained as long as its run
+    archive_name = new_name("artifact")
+    out = call.exchange.path(archive_name)
     hidden, level = flag(call, "include-hidden-files"), _level(call)
-    answer = await in_job(
+    response = await in_job(
         call,
         "artifact.pack",
         patterns=patterns,
@@ -67,16 +68,16 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
         level=level,
         single=not archive,
     )
-    if not number_in(answer, "files"):
+    if not number_in(response, "files"):
         return False
     try:
-        with call.exchange.taken(place) as file:
-            artifact = await keep_artifact(call.store, name if archive else str(answer.get("name")), file, overwrite)
+        with call.exchange.taken(archive_name) as file:
+            artifact = await keep_artifact(call.store, name if archive else str(response.get("name")), file, overwrite)
     except (UnexpectedFile, UserError) as error:
         raise ActionFailed(f"Failed to upload the artifact: {error}") from None
     number = artifact_number(artifact)
     call.outputs["artifact-id"] = str(number)
-    call.outputs["artifact-digest"] = str(answer.get("digest"))
+    call.outputs["artifact-digest"] = str(response.get("digest"))
     call.outputs["artifact-url"] = f"coterie:{call.github.get('run_id')}/artifacts/{number}"
     call.write(
         f"Artifact {artifact.name} has been successfully uploaded! Final size is {artifact.size_bytes} bytes. "
@@ -94,11 +95,11 @@ def _level(call: ActionCall) -> int:
     return level
 
 
-def _tell_none(call: ActionCall, if_none: str, patterns: str) -> None:
+def _tell_none(call: ActionCall, no_files_policy: str, patterns: str) -> None:
     message = f"No files were found with the provided path: {patterns}. No artifacts will be uploaded."
-    if if_none == "error":
+    if no_files_policy == "error":
         raise ActionFailed(message)
-    (call.warn if if_none == "warn" else call.write)(message)
+    (call.warn if no_files_policy == "warn" else call.write)(message)
 
 
 UPLOAD_ARTIFACT: Final = BuiltInAction(

@@ -1,4 +1,4 @@
-"""The files in which a project says which version of a tool it wants."""
+"""Parses the files in which a project specifies the version of a tool."""
 
 import json
 import re
@@ -14,15 +14,18 @@ _FILE_BYTES_MAX: Final = 256 * 1024
 
 
 def read_project_file(call: ActionCall, path: Path) -> str | None:
-    """The text of a file in the workspace; None where there is none, or where a link leads out."""
+    """Read a file in the workspace. Return None if it is missing or a symlink points outside the workspace."""
     source = call.workspace.source
-    inside = source.parent.resolve() / source.name  # a step may have put a link in the place of the workspace itself
-    data = read_guarded(path, inside, _FILE_BYTES_MAX)
+    root = source.parent.resolve() / source.name  # a step may have replaced the workspace itself with a symlink
+    data = read_guarded(path, root, _FILE_BYTES_MAX)
     return None if data is None else data.decode("utf-8", "replace")
 
 
 def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
-    """The file that an input names, and its text; None where the input is not given. Raises ActionFailed."""
+    """Return the path and content of the file that an input names, or None if the input is missing.
+
+    Raise ActionFailed if the file does not exist.
+    """
     name = text(call, input_)
     if not name:
         return None
@@ -34,16 +37,17 @@ def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
 
 
 def tool_version(content: str, tool: str) -> str:
-    """The version for `tool` (a regular expression) in `.tool-versions`, else the first line of another file."""
-    found = re.search(rf"^(?:{tool})[ \t]+v?(\S+)", content, re.MULTILINE)
-    if found is not None:
-        return found[1]
+    """Return the version of `tool` (a regular expression) in `.tool-versions`, or the first line of another file."""
+    match = re.search(rf"^(?:{tool})[ \t]+v?(\S+)", content, re.MULTILINE)
+    if match is not None:
+        return match[1]
     lines = (line.partition("#")[0].strip() for line in content.splitlines())
     return next(filter(None, lines), "").removeprefix("v")
 
 
 def node_version(content: str) -> str:
-    """Reads the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions`; may be empty.
+    """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions`, or "" if there is
+    none.
 
     Source: actions/setup-node, src/util.ts.
     """
@@ -72,8 +76,8 @@ def _inside(value: Any, *names: str) -> Any:
     return value
 
 
-def _document(read: Any, content: str) -> Any:
+def _document(parse: Any, content: str) -> Any:
     try:
-        return read(content)
+        return parse(content)
     except ValueError as error:
-        raise ActionFailed(f"The version file cannot be read: {error}") from None
+        raise ActionFailed(f"cannot parse the version file: {error}") from None

@@ -1,1 +1,1 @@
-"""Runs jobs, services and actions in containers, through the podman or docker of this machine."""
+"""Runs jobs, services and actions in containers, using the local Podman or Docker."""

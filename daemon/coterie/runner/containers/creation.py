@@ -1,4 +1,4 @@
-"""Makes the containers of one job, and has their images: from here, from a registry, or built of a Dockerfile.
+"""Creates the containers of one job, and pulls images or prepares build contexts for them.
 
 Source: actions/runner, DockerCommandManager.cs.
 """
@@ -24,24 +24,24 @@ from coterie.sandbox.untrusted_files import remove_tree
 _REFERENCE: Final = re.compile(
     r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
 )
-"""Neither an option nor a file of this machine, which podman would take as well."""
+"""A valid image reference. Excludes options and local files, which Podman would also accept."""
 _HUB: Final = "docker.io"
 _HUB_KEY: Final = "https://index.docker.io/v1/"
 
 
 MARKS: Final[Mapping[str, str]] = {"CI": "true", "GITHUB_ACTIONS": "true"}
 _LINE_BYTES_MAX: Final = 60_000
-"""Docker reads no longer line from a file of variables."""
+"""The maximum line length that Docker accepts in an env file."""
 _OF_ENGINE: Final = (
     *("BUILDAH", "CONTAINER", "DBUS_", "DOCKER", "GO", "HOME", "LD_", "NETAVARK", "NOTIFY_", "PATH", "PODMAN"),
     *("REGISTRY_", "SSL_", "STORAGE_", "TMPDIR", "XDG_", "_"),
 )
-"""The first letters of variables with which a workflow could command the engine's client, which runs on the host."""
+"""Prefixes of variables that would let a workflow control the engine's client, which runs on the host."""
 
 
 @dataclass(frozen=True, slots=True)
 class Creation:
-    """Makes them as the `rules` allow; `images` are those that were used."""
+    """Creates containers subject to `rules`. `images` records the images that were used."""
 
     client: EngineClient
     rules: ContainerRules
@@ -51,19 +51,22 @@ class Creation:
     async def start(
         self, spec: ContainerSpec, options: Sequence[str], env: Mapping[str, str], arguments: Sequence[str] = ()
     ) -> Inspected:
-        """Starts a container; returns what the engine tells. `options` and `env` are ours. Raises JobStepFailed."""
+        """Start a container and return its details. Raise JobStepFailed on failure.
+
+        `options` and `env` come from the runner, not from the workflow.
+        """
         rules, client = self.rules, self.client
-        asked = rules.options(spec.options)
+        workflow_options = rules.options(spec.options)
         image = await self.image(spec)
-        given, passed = variable_options({**MARKS, **spec.env, **env}, client.new_path("env"))
+        env_options, client_env = variable_options({**MARKS, **spec.env, **env}, client.new_path("env"))
         id_file = client.new_path("id")
         await client.do(
             *("create", *options),
             *(word for port in spec.ports for word in ("--publish", port_option(port))),
             *(word for volume in spec.volumes for word in ("--volume", rules.volume(volume))),
-            *(*asked, *given, *self.own_options(asked)),
+            *(*workflow_options, *env_options, *self.own_options(workflow_options)),
             *("--cidfile", str(id_file), image, *arguments),
-            env=passed,
+            env=client_env,
         )
         id_ = id_file.read_text().strip()
         await client.do("start", id_)
@@ -72,12 +75,14 @@ class Creation:
         except EngineFailed as error:
             raise JobStepFailed(f"{client.engine}: {error}") from None
 
-    def own_options(self, asked: Sequence[str] = ()) -> list[str]:
-        """The options of every container of the job; they stand last, where no other option can undo them."""
-        return [*self.rules.own_options(asked), "--label", f"{OWNER_LABEL}={self.rules.owner}"]
+    def own_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
+        """Return the options for every container of the job. They go last, so that no other option can override
+        them.
+        """
+        return [*self.rules.own_options(workflow_options), "--label", f"{OWNER_LABEL}={self.rules.owner}"]
 
     async def image(self, spec: ContainerSpec) -> str:
-        """The name of the image, once it is on this machine. Raises JobStepFailed."""
+        """Pull the image if necessary and return its local name. Raise JobStepFailed on failure."""
         engine, image = self.client.engine, checked_image(spec.image)
         if not await is_here(engine, image):
             image = full_name(image)
@@ -87,47 +92,47 @@ class Creation:
         return image
 
     async def _pull(self, spec: ContainerSpec) -> None:
-        folder = self.client.new_path("pull")
-        folder.mkdir(mode=0o700)
+        directory = self.client.new_path("pull")
+        directory.mkdir(mode=0o700)
         try:
-            ended = await self.client.run(*pull_command(self.client.engine, spec, folder), listener=self.write)
+            exit_status = await self.client.run(*pull_command(self.client.engine, spec, directory), listener=self.write)
         finally:
-            remove_tree(folder)  # it has the credentials
-        if not ended.ok:
-            raise JobStepFailed(f"The image {spec.image} is not on this machine, and cannot be fetched")
+            remove_tree(directory)  # it contains the registry credentials
+        if not exit_status.ok:
+            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled")
 
 
 def words_of(text: str) -> list[str]:
-    """A command line as separate words. Raises JobStepFailed."""
+    """Split a command line into arguments. Raise JobStepFailed if it is malformed."""
     try:
         return shlex.split(text)
     except ValueError as error:
-        raise JobStepFailed(f"The command {text!r} cannot be read: {error}") from None
+        raise JobStepFailed(f"cannot parse the command {text!r}: {error}") from None
 
 
 def variable_options(env: Mapping[str, str], file: Path) -> tuple[list[str], dict[str, str]]:
-    """The options that give `env` to a container, and what the engine's client must have in its own environment.
+    """Return the options that pass `env` to a container, and the variables to set for the engine's client.
 
-    Writes `file`, which has a line for each variable; those with several lines go by the client's environment. Raises
-    JobStepFailed for one with several lines that the client would take for its own.
+    Single-line variables are written to `file`; multi-line variables are passed through the client's environment. Raise
+    JobStepFailed for a multi-line variable that would affect the client itself.
     """
-    lines, passed = list[str](), dict[str, str]()
+    lines, client_env = list[str](), dict[str, str]()
     for name, value in env.items():
         if _is_plain(name, value):
             lines.append(f"{name}={value}\n")
         elif name.upper().startswith(_OF_ENGINE):
-            raise JobStepFailed(f"The variable {name} has several lines, and cannot be given to a container")
+            raise JobStepFailed(f"cannot pass the variable {name} to a container: its value has multiple lines")
         else:
-            passed[name] = value
+            client_env[name] = value
     file.touch(0o600)
     file.write_text("".join(lines), encoding="utf-8")
-    return ["--env-file", str(file), *(word for name in passed for word in ("--env", name))], passed
+    return ["--env-file", str(file), *(word for name in client_env for word in ("--env", name))], client_env
 
 
 def _is_plain(name: str, value: str) -> bool:
     return (
         not name.startswith("#")
-        and not any(sign.isspace() for sign in name)
+        and not any(character.isspace() for character in name)
         and "\n" not in value
         and "\r" not in value
         and len(value.encode("utf-8", "replace")) < _LINE_BYTES_MAX
@@ -135,14 +140,14 @@ def _is_plain(name: str, value: str) -> bool:
 
 
 def checked_image(image: str) -> str:
-    """The name of an image, as it is. Raises JobStepFailed for what is none."""
+    """Return `image` unchanged. Raise JobStepFailed if it is not a valid image name."""
     if not _REFERENCE.fullmatch(image) or image.startswith("-"):
-        raise JobStepFailed(f"'{image}' is no name of a container image")
+        raise JobStepFailed(f"invalid container image name '{image}'")
     return image
 
 
 def full_name(image: str) -> str:
-    """The name with its registry: Docker's, where none is named."""
+    """Return the image name with its registry, which defaults to Docker Hub."""
     registry, slash, _ = image.partition("/")
     if slash and (registry == "localhost" or "." in registry or ":" in registry):
         return image
@@ -150,7 +155,6 @@ def full_name(image: str) -> str:
 
 
 async def is_here(engine: Engine, image: str) -> bool:
-    """Is the image on this machine?"""
     try:
         await engine.ask("image", "inspect", image)
     except EngineFailed:
@@ -158,49 +162,52 @@ async def is_here(engine: Engine, image: str) -> bool:
     return True
 
 
-def pull_command(engine: Engine, spec: ContainerSpec, folder: Path) -> list[str]:
-    """The arguments that fetch an image; credentials go by a file in `folder`, and stay there no longer than that."""
+def pull_command(engine: Engine, spec: ContainerSpec, directory: Path) -> list[str]:
+    """Return the arguments that pull an image.
+
+    Credentials are written to a file in `directory`, which the caller removes after the pull.
+    """
     name = full_name(spec.image)
     if not spec.username:
         return ["pull", name]
     registry = name.partition("/")[0]
     secret = base64.b64encode(f"{spec.username}:{spec.password}".encode()).decode()
-    known = {"auths": {_HUB_KEY if registry == _HUB else registry: {"auth": secret}}}
-    file = folder / "config.json"
+    config = {"auths": {_HUB_KEY if registry == _HUB else registry: {"auth": secret}}}
+    file = directory / "config.json"
     file.touch(0o600)
-    file.write_text(json.dumps(known), encoding="utf-8")
+    file.write_text(json.dumps(config), encoding="utf-8")
     if engine.is_podman:
         return ["pull", "--authfile", str(file), name]
-    return ["--config", str(folder), "pull", name]
+    return ["--config", str(directory), "pull", name]
 
 
-def copy_context(source: Path, inside: Path, to: Path) -> None:
-    """Lays out the files from which an image is built where no step can change what they are.
+def copy_context(source: Path, root: Path, dest: Path) -> None:
+    """Copy a build context to `dest`, where steps cannot replace its files.
 
-    The engine reads them with the daemon's rights: no link may lead it out of what the job itself can see. Raises
-    JobStepFailed where `source` lies outside of `inside`, which is free of links.
+    The engine reads the context with the daemon's privileges, so no symlink may lead it to files that the job cannot
+    see. Raise JobStepFailed if `source` is outside `root`, which must be a resolved path.
     """
     try:
-        top = os.open(source, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        source_fd = os.open(source, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
         raise JobStepFailed(f"{source}: {error.strerror}") from None
     try:
-        if not Path(os.readlink(f"/proc/self/fd/{top}")).is_relative_to(inside):
-            raise JobStepFailed(f"{source} lies outside of the job's folders")
-        to.mkdir(mode=0o700, parents=True)
-        for path, folders, files, folder in os.fwalk(".", dir_fd=top):
-            for name in folders + files:
-                _link(folder, name, to / path / name)
+        if not Path(os.readlink(f"/proc/self/fd/{source_fd}")).is_relative_to(root):
+            raise JobStepFailed(f"{source} is outside the job's directories")
+        dest.mkdir(mode=0o700, parents=True)
+        for path, directories, files, dir_fd in os.fwalk(".", dir_fd=source_fd):
+            for name in directories + files:
+                _link(dir_fd, name, dest / path / name)
     finally:
-        os.close(top)
+        os.close(source_fd)
 
 
-def _link(folder: int, name: str, to: Path) -> None:
-    """Links a file under another name; makes folders and links anew, and nothing else."""
-    mode = os.stat(name, dir_fd=folder, follow_symlinks=False).st_mode
+def _link(dir_fd: int, name: str, dest: Path) -> None:
+    """Hard-link a regular file, or recreate a directory or symlink, at `dest`. Skip other file types."""
+    mode = os.stat(name, dir_fd=dir_fd, follow_symlinks=False).st_mode
     if stat.S_ISDIR(mode):
-        to.mkdir(mode=stat.S_IMODE(mode) | 0o700)
+        dest.mkdir(mode=stat.S_IMODE(mode) | 0o700)
     elif stat.S_ISLNK(mode):
-        to.symlink_to(os.readlink(name, dir_fd=folder))
+        dest.symlink_to(os.readlink(name, dir_fd=dir_fd))
     elif stat.S_ISREG(mode):
-        os.link(name, to, src_dir_fd=folder, follow_symlinks=False)
+        os.link(name, dest, src_dir_fd=dir_fd, follow_symlinks=False)

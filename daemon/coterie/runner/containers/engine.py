@@ -1,6 +1,7 @@
-"""The container engine of this machine, spoken to by its command line: podman or docker.
+"""The command-line interface to the local container engine, Podman or Docker.
 
-`Engine.ask` is for questions. A job has an `EngineClient`: what that starts can be ended, and its words go to the log.
+`Engine.query` runs short commands. Each job has an `EngineClient`, whose processes can be terminated and whose output
+goes to the job's log.
 """
 
 import json
@@ -23,24 +24,24 @@ from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobComman
 from coterie.sandbox.output_reader import Listener
 
 Choice = Literal["auto", "podman", "docker", "none"]
-"""The setting `container_engine`."""
+"""The values of the `container_engine` setting."""
 PROBE_S_MAX: Final = 10.0
 ASK_S_MAX: Final = 60.0
 _ORDER: Final = ("podman", "docker")
-"""Podman first: where it runs without root, what breaks out of a container is nobody but the daemon's user."""
+"""Podman is preferred: when it is rootless, a container escape gains only the privileges of the daemon's user."""
 
 
 class EngineFailed(Exception):
-    """The engine could not do it; the text is the last line that it said."""
+    """An engine command failed. The message is the last line of its error output."""
 
 
 class NoEngine(Exception):
-    """There is no engine here that can be used; the text says why."""
+    """No usable container engine was found. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """An engine that answers. `limits` are those that it can hold containers to: memory, cpu, pids."""
+    """A working container engine. `limits` names the resource limits that it can enforce: memory, cpu, pids."""
 
     program: str
     is_podman: bool
@@ -53,63 +54,63 @@ class Engine:
         return f"{'podman' if self.is_podman else 'docker'} {self.version}{rootless}"
 
     async def ask(self, *arguments: str, timeout_s: float = ASK_S_MAX) -> str:
-        """Runs a command that leaves nothing running, and returns its output. Raises EngineFailed."""
+        """Run a command that leaves no process behind and return its output. Raise EngineFailed on failure."""
         try:
             with trio.fail_after(timeout_s):
-                done = await trio.run_process(
+                process = await trio.run_process(
                     [self.program, *arguments], capture_stdout=True, capture_stderr=True, check=False, cwd="/"
                 )
         except trio.TooSlowError:
-            raise EngineFailed(f"{arguments[0]} took more than {timeout_s:g} s") from None
+            raise EngineFailed(f"{arguments[0]} timed out after {timeout_s:g} s") from None
         except OSError as error:
             raise EngineFailed(f"{self.program}: {error.strerror}") from None
-        if done.returncode:
-            raise EngineFailed(_last_line(done.stderr) or f"exit code {done.returncode}")
-        return done.stdout.decode("utf-8", "replace")
+        if process.returncode:
+            raise EngineFailed(_last_line(process.stderr) or f"exit code {process.returncode}")
+        return process.stdout.decode("utf-8", "replace")
 
 
 def find_engine(choice: Choice) -> Engine:
-    """The engine that the setting names, or the first that answers. Blocks up to PROBE_S_MAX a program.
+    """Return the configured engine, or the first that responds. Raise NoEngine if there is none.
 
-    Raises NoEngine.
+    Blocks for up to PROBE_S_MAX per engine.
     """
     if choice == "none":
         raise NoEngine("container_engine is none")
-    refused: list[str] = []
+    errors: list[str] = []
     for name in _ORDER if choice == "auto" else (choice,):
         program = shutil.which(name)
         if program is None:
-            refused.append(f"{name} is not installed")
+            errors.append(f"{name} is not installed")
             continue
         try:
             return _probed(program)
         except NoEngine as error:
-            refused.append(f"{name} does not answer: {error}")
-    raise NoEngine("; ".join(refused))
+            errors.append(f"{name} is not responding: {error}")
+    raise NoEngine("; ".join(errors))
 
 
 def _probed(program: str) -> Engine:
     command = (program, "info", "--format", "{{json .}}")
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S_MAX, check=False, cwd="/"
         )
-        told: dict[str, Any] = json.loads(done.stdout) if done.stdout.strip() else {}
+        info: dict[str, Any] = json.loads(process.stdout) if process.stdout.strip() else {}
     except subprocess.TimeoutExpired:
-        raise NoEngine(f"it took more than {PROBE_S_MAX:g} s") from None
+        raise NoEngine(f"timed out after {PROBE_S_MAX:g} s") from None
     except (OSError, ValueError) as error:
         raise NoEngine(str(error)) from None
-    if "host" in told:  # also of a `docker` that is podman under that name
-        host, version = told["host"], str(told["version"]["Version"])
+    if "host" in info:  # Podman, possibly installed under the name `docker`
+        host, version = info["host"], str(info["version"]["Version"])
         limits = frozenset(host.get("cgroupControllers") or ())
         return Engine(program, True, version, bool(host["security"]["rootless"]), limits & {"memory", "cpu", "pids"})
-    if done.returncode or not told.get("ServerVersion"):
-        problems = told.get("ServerErrors") or [_last_line(done.stderr) or f"exit code {done.returncode}"]
+    if process.returncode or not info.get("ServerVersion"):
+        problems = info.get("ServerErrors") or [_last_line(process.stderr) or f"exit code {process.returncode}"]
         raise NoEngine(str(problems[0]))
-    known = {"memory": "MemoryLimit", "cpu": "CpuCfsQuota", "pids": "PidsLimit"}
-    rootless = any("rootless" in str(option) for option in told.get("SecurityOptions") or ())
-    limits = frozenset(name for name, key in known.items() if told.get(key))
-    return Engine(program, False, str(told["ServerVersion"]), rootless, limits)
+    limit_keys = {"memory": "MemoryLimit", "cpu": "CpuCfsQuota", "pids": "PidsLimit"}
+    rootless = any("rootless" in str(option) for option in info.get("SecurityOptions") or ())
+    limits = frozenset(name for name, key in limit_keys.items() if info.get(key))
+    return Engine(program, False, str(info["ServerVersion"]), rootless, limits)
 
 
 def _last_line(data: bytes) -> str:
@@ -117,17 +118,17 @@ def _last_line(data: bytes) -> str:
 
 
 _NO_REASONS: Final = ("See '", "Error: failed to start containers: ")
-"""The beginnings of lines that docker and podman add to the reason of a failure."""
+"""Prefixes of the lines that Docker and Podman print after the actual error."""
 
 
 def last_word(lines: Sequence[str]) -> str:
-    """The reason of a failure, of all that an engine said: the last line that tells it."""
+    """Return the last line of an engine's output that describes the error."""
     return next((line for line in reversed(lines) if line.strip() and not line.startswith(_NO_REASONS)), "")
 
 
 _TAKEN: Final = (
-    "another job or a server has this port. Let the engine choose one (`ports: [80]`, and in the steps "
-    "`job.services.ID.ports['80']`), or let each job have a network of its own (`job_network: own`)"
+    "another job or server is using this port. Let the engine choose one (`ports: [80]`, then "
+    "`job.services.ID.ports['80']` in steps), or give each job a separate network (`job_network: own`)"
 )
 _ADVICE: Final = (
     (r"address already in use|port is already allocated", _TAKEN),
@@ -136,9 +137,9 @@ _ADVICE: Final = (
 )
 
 
-def with_advice(said: str) -> str:
-    """Adds advice to the words of an engine, where it does not say itself what to do."""
-    return "; ".join([said, *(advice for sign, advice in _ADVICE if re.search(sign, said))])
+def with_advice(message: str) -> str:
+    """Append hints to engine errors that do not suggest a fix."""
+    return "; ".join([message, *(hint for pattern, hint in _ADVICE if re.search(pattern, message))])
 
 
 NO_VARIABLES: Final[Mapping[str, str]] = MappingProxyType({})
@@ -146,17 +147,20 @@ Say = Callable[[str], None]
 
 
 class EngineClient:
-    """`folder` is out of the steps' reach. Processes are supervised as those of steps, but not confined."""
+    """Runs engine commands for one job. They are supervised like step processes, but are not sandboxed.
+
+    `directory` must be inaccessible to steps.
+    """
 
     def __init__(
         self,
         engine: Engine,
-        folder: Path,
+        directory: Path,
         nursery: trio.Nursery,
         start: Callable[[], AbstractAsyncContextManager[JobProcesses]],
     ) -> None:
         self.engine = engine
-        self._folder = folder
+        self._folder = directory
         self._nursery = nursery
         self._start = start
         self._processes: JobProcesses | None = None
@@ -165,7 +169,7 @@ class EngineClient:
         self._count = 0
 
     def new_path(self, kind: str) -> Path:
-        """A path of its own for a file or a folder."""
+        """Return an unused path for a file or directory."""
         self._count += 1
         return self._folder / f"{kind}-{self._count}"
 
@@ -176,21 +180,23 @@ class EngineClient:
         listener: Say | Listener,
         send_signal: Callable[[signal.Signals], Awaitable[None]] | None = None,
     ) -> Exit:
-        """Runs a command to its end; `env` is for the engine to pass on. Raises CannotStart, SupervisorLost, and
-        LimitExceeded."""
+        """Run a command to completion. `env` holds variables for the engine to pass on to the container.
+
+        Raise CannotStart, SupervisorLost or LimitExceeded.
+        """
         processes = await self._ready()
         command = JobCommand((self.engine.program, *arguments), {**os.environ, **env}, Path("/"), send_signal)
         return await processes.run(command, listener)
 
     async def do(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> None:
-        """Gives a command that has to succeed, and prints nothing of use. Raises JobStepFailed."""
-        said = list[str]()
+        """Run a command and discard its output. Raise JobStepFailed if it fails."""
+        output = list[str]()
         try:
-            ended = await self.run(*arguments, env=env, listener=said.append)
+            exit_status = await self.run(*arguments, env=env, listener=output.append)
         except (CannotStart, SupervisorLost) as error:
             raise JobStepFailed(f"{self.engine}: {error}") from None
-        if not ended.ok:
-            raise JobStepFailed(f"{self.engine}: {with_advice(last_word(said)) or ended}")
+        if not exit_status.ok:
+            raise JobStepFailed(f"{self.engine}: {with_advice(last_word(output)) or exit_status}")
 
     async def _ready(self) -> JobProcesses:
         async with self._starting:
@@ -200,12 +206,14 @@ class EngineClient:
             return processes
 
     async def _hold(self, task_status: trio.TaskStatus[JobProcesses]) -> None:
-        """Keeps the supervisor until the client is closed, whoever is cancelled before: that is when it has work."""
+        """Keep the supervisor alive until the client is closed. Shielded, because cleanup needs it after
+        cancellation.
+        """
         async with self._start() as processes:
             task_status.started(processes)
             with trio.CancelScope(shield=True):
                 await self._over.wait()
 
     def close(self) -> None:
-        """Ends what still runs."""
+        """Terminate all remaining processes."""
         self._over.set()

@@ -1,6 +1,6 @@
-"""Finds the container engine when it is first needed, reads what it says of containers, and removes what jobs left.
+"""Detects the container engine on first use, inspects containers, and removes the resources that jobs leave behind.
 
-That is at the end of each job, and at the next start where the daemon was killed.
+Cleanup happens at the end of each job, or after the next start if the daemon was killed.
 """
 
 import json
@@ -17,17 +17,17 @@ from coterie.sandbox.processes.tracking import engine_lives, new_spawner_id
 
 OWNER_LABEL: Final = "coterie.owner"
 ACTION_LABEL: Final = "coterie.action"
-"""The label of the images of actions, which stay: the next job builds them in no time."""
+"""The label of action images. They are retained so that later builds hit the layer cache."""
 _OLD_IMAGES: Final = ("--filter", f"label={ACTION_LABEL}", "--filter", "until=24h")
-"""The images that newer ones have replaced. One that is being built has no name either, and is younger."""
+"""Selects superseded images. An image that is being built is also untagged, so the age filter excludes it."""
 _PREFIX: Final = "coterie-"
 
 
-INSTALL_HINT: Final = "install podman or docker, and let `container_engine` be auto"
+INSTALL_HINT: Final = "install podman or docker, and set `container_engine` to auto"
 
 
 class Engines:
-    """The container engine that the setting `container_engine` selects here."""
+    """Provides the container engine that the `container_engine` setting selects."""
 
     def __init__(self, choice: Choice = "auto") -> None:
         self._choice: Choice = choice
@@ -36,7 +36,7 @@ class Engines:
         self._is_tidy = False
 
     async def find(self) -> Engine:
-        """The engine. Raises NoEngine."""
+        """Return the engine, detecting it on first use. Raise NoEngine if there is none."""
         async with self._finding:
             if self._engine is None:
                 probe = partial(find_engine, self._choice)
@@ -44,26 +44,26 @@ class Engines:
         return self._engine
 
     async def tidy(self) -> None:
-        """Removes what killed processes left in the engine; once is enough."""
+        """Remove the engine resources that killed processes left behind. Only the first call has an effect."""
         if self._is_tidy:
             return
         self._is_tidy = True
-        import structlog  # takes longer than many a job
+        import structlog  # lazy: the import takes longer than many jobs
 
         log = structlog.get_logger(__name__)
         try:
             engine = await self.find()
             if removed := await remove_owned(engine, is_orphan):
-                log.warning("removed containers that a killed process had left", containers=removed)
+                log.warning("removed orphaned containers", containers=removed)
             await engine.ask("image", "prune", "--force", *_OLD_IMAGES)
         except NoEngine:
             return
         except EngineFailed as error:
-            log.warning("the container engine cannot be tidied up", reason=str(error))
+            log.warning("container cleanup failed", reason=str(error))
 
 
 def new_owner() -> str:
-    """A name for all that one job has in the engine. It tells this process, and in which namespace that has its pid."""
+    """Return an owner ID for a job's engine resources. It identifies this process and its PID namespace."""
     return _PREFIX + new_spawner_id(_namespace())
 
 
@@ -72,31 +72,37 @@ def _namespace() -> str:
 
 
 def is_orphan(owner: str) -> bool:
-    """Is the process gone that made it? One in another namespace may live: whoever shares the engine with us."""
+    """Return whether the process that created `owner` has exited.
+
+    Owners in other PID namespaces that share the engine are assumed to be alive.
+    """
     id_ = owner.removeprefix(_PREFIX)
     return id_ != owner and id_.split("-")[0] == _namespace() and not engine_lives(id_)
 
 
-async def remove_owned(engine: Engine, is_to_go: Callable[[str], bool]) -> int:
-    """Removes containers, networks and volumes by their owner; returns how many containers.
+async def remove_owned(engine: Engine, should_remove: Callable[[str], bool]) -> int:
+    """Remove the containers, networks and volumes of the selected owners. Return the number of containers.
 
-    One that cannot be removed does not keep the others. Raises EngineFailed for the first such one at the end.
+    A failure does not prevent the other removals. Raise EngineFailed for the first failure at the end.
     """
-    listed = await engine.ask("ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={OWNER_LABEL}")
-    containers = [id_ for id_ in listed.split() if is_to_go(await _owner_of(engine, id_))]
-    failed = [await _removal_error(engine, "container", id_, "rm", "--force", "--volumes") for id_ in containers]
+    output = await engine.ask("ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={OWNER_LABEL}")
+    containers = [id_ for id_ in output.split() if should_remove(await _owner_of(engine, id_))]
+    errors = [await _removal_error(engine, "container", id_, "rm", "--force", "--volumes") for id_ in containers]
     for kind in ("network", "volume"):
         names = await engine.ask(kind, "ls", "--filter", f"name={_PREFIX}", "--format", "{{.Name}}")
         for name in names.split():
-            if is_to_go("-".join(name.split("-")[:3])):
-                failed.append(await _removal_error(engine, kind, name, kind, "rm"))
-    for error in filter(None, failed):
+            if should_remove("-".join(name.split("-")[:3])):
+                errors.append(await _removal_error(engine, kind, name, kind, "rm"))
+    for error in filter(None, errors):
         raise error
     return len(containers)
 
 
 async def _removal_error(engine: Engine, kind: str, name: str, *command: str) -> EngineFailed | None:
-    """Podman also fails for what it did remove, such as a container whose name its name server could not forget."""
+    """Remove a resource. Return the error only if the resource still exists.
+
+    Podman can report a failure after a successful removal, for example if it cannot delete the DNS entry.
+    """
     try:
         await engine.ask(*command, name)
     except EngineFailed as error:
@@ -112,7 +118,7 @@ async def _owner_of(engine: Engine, id_: str) -> str:
     try:
         return (await inspect(engine, id_)).labels.get(OWNER_LABEL, "")
     except EngineFailed:
-        return ""  # it has gone by itself
+        return ""  # the container no longer exists
 
 
 _NS: Final = 1e-9
@@ -124,10 +130,11 @@ LOOK_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Inspected:
-    """`ports` has the port of this machine for each one that the container publishes, `address` is that in its network.
+    """The result of inspecting a container.
 
-    `health` is starting, healthy or unhealthy, and empty where nobody checks it; a check that goes on failing is given
-    up after `patience_s` seconds.
+    `ports` maps each published port to its host port. `address` is the container's IP address in its network. `health`
+    is starting, healthy or unhealthy, or empty if there is no health check. A check that keeps failing is abandoned
+    after `health_timeout_s`.
     """
 
     id: str
@@ -141,47 +148,47 @@ class Inspected:
 
 
 async def inspect(engine: Engine, id_: str) -> Inspected:
-    """Asks the engine. Raises EngineFailed."""
-    told: dict[str, Any] = json.loads(await engine.ask("inspect", "--type", "container", id_))[0]
-    config, state = told["Config"], told["State"]
-    ports: dict[str, list[dict[str, Any]] | None] = told["NetworkSettings"].get("Ports") or {}
-    networks: dict[str, dict[str, Any]] = told["NetworkSettings"].get("Networks") or {}
+    """Inspect a container. Raise EngineFailed on failure."""
+    details: dict[str, Any] = json.loads(await engine.ask("inspect", "--type", "container", id_))[0]
+    config, state = details["Config"], details["State"]
+    ports: dict[str, list[dict[str, Any]] | None] = details["NetworkSettings"].get("Ports") or {}
+    networks: dict[str, dict[str, Any]] = details["NetworkSettings"].get("Networks") or {}
     env: list[str] = config.get("Env") or []
     check: dict[str, Any] = config.get("Healthcheck") or {}
-    is_checked = check.get("Test") not in (None, [], ["NONE"])
+    has_check = check.get("Test") not in (None, [], ["NONE"])
     health: dict[str, Any] = state.get("Health") or state.get("Healthcheck") or {}
     return Inspected(
-        id=told["Id"],
+        id=details["Id"],
         is_running=state["Running"],
-        env=dict(each.split("=", 1) for each in env if "=" in each),
+        env=dict(entry.split("=", 1) for entry in env if "=" in entry),
         labels=dict(config.get("Labels") or {}),
-        ports={port.partition("/")[0]: str(bound[0]["HostPort"]) for port, bound in ports.items() if bound},
-        address=next((str(each["IPAddress"]) for each in networks.values()), ""),
-        health=str(health.get("Status") or "starting") if is_checked else "",
+        ports={port.partition("/")[0]: str(bindings[0]["HostPort"]) for port, bindings in ports.items() if bindings},
+        address=next((str(network["IPAddress"]) for network in networks.values()), ""),
+        health=str(health.get("Status") or "starting") if has_check else "",
         patience_s=_patience_s(check),
     )
 
 
 def _patience_s(check: dict[str, Any]) -> float:
-    """The start, and then as many failures as the check allows."""
+    """Return the start period plus the time that the allowed retries take."""
     interval_s = float(check.get("Interval") or 0) * _NS or _INTERVAL_S
     return float(check.get("StartPeriod") or 0) * _NS + int(check.get("Retries") or _RETRIES) * interval_s
 
 
-async def is_healthy(engine: Engine, id_: str, say: Callable[[], None]) -> bool:
-    """True once the check of a container passes, or where it has none. Raises EngineFailed.
+async def is_healthy(engine: Engine, id_: str, on_wait: Callable[[], None]) -> bool:
+    """Return True once the container's health check passes, or if it has none. Raise EngineFailed on engine errors.
 
-    False when the engine has given it up, when the container has ended, or after HEALTHY_S_MAX seconds. `say` is called
-    before the first wait.
+    Return False if the container is unhealthy or has exited, or after HEALTHY_S_MAX seconds. `on_wait` is called before
+    the first wait.
     """
     container = await inspect(engine, id_)
     if not container.health:
         return True
-    say()
-    patience_s = container.patience_s + LOOK_S if engine.is_podman else HEALTHY_S_MAX
-    with trio.move_on_after(min(HEALTHY_S_MAX, patience_s)):
+    on_wait()
+    timeout_s = container.patience_s + LOOK_S if engine.is_podman else HEALTHY_S_MAX
+    with trio.move_on_after(min(HEALTHY_S_MAX, timeout_s)):
         while container.is_running:
-            # Podman leaves the checks to timers of systemd, which a machine may not have.
+            # Podman schedules health checks with systemd timers, which may be unavailable.
             health = await _checked(engine, id_) if engine.is_podman else container.health
             if health != "starting":
                 return health == "healthy"

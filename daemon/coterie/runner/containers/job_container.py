@@ -21,34 +21,39 @@ from coterie.sandbox.output_reader import Listener
 from coterie.sandbox.workspace import Workspace
 
 GITHUB = "/github"
-"""The whole workspace in containers: /github/workspace, /github/home, /github/workflow. It is one mount, of a
-folder that steps cannot replace by a link to another one."""
+"""The mount point of the job's root directory: /github/workspace, /github/home, /github/workflow.
+
+It is a single mount of a directory that steps cannot replace with a symlink.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """Pairs of a folder here and its path in the container; the first that fits counts."""
+    """Pairs of a host directory and its path in the container. The first match wins."""
 
     pairs: tuple[tuple[str, str], ...]
 
     def inside(self, text: str) -> str:
-        """Translates a path of this machine into the container's; other texts stay as they are."""
+        """Translate a host path to a container path. Return other strings unchanged."""
         return _moved(text, self.pairs)
 
     def outside(self, text: str) -> str:
-        """The other way round, in each line of a text."""
-        back = tuple((there, here) for here, there in self.pairs)
-        return "\n".join(_moved(line, back) for line in text.split("\n"))
+        """Translate the container path on each line of `text` to a host path."""
+        reversed_pairs = tuple((container_path, host_path) for host_path, container_path in self.pairs)
+        return "\n".join(_moved(line, reversed_pairs) for line in text.split("\n"))
 
     def mounts(self) -> list[str]:
-        """The options that make it so. What an expression such as `github.workspace` tells is also there as it is."""
-        own = self.pairs[-1][0]
-        pairs = (*self.pairs, (own, own))
-        return [word for here, there in pairs for word in ("--volume", f"{here}:{there}")]
+        """Return the volume options.
+
+        The root is also mounted at its host path, so that expressions such as `github.workspace` are valid.
+        """
+        root = self.pairs[-1][0]
+        pairs = (*self.pairs, (root, root))
+        return [word for host_path, container_path in pairs for word in ("--volume", f"{host_path}:{container_path}")]
 
 
 def places_of_job(workspace: Workspace, repository: str) -> Places:
-    """The folders of a job's container, as on GitHub; there the workspace is named after the repository."""
+    """Return the paths of a job container. As on GitHub, the workspace is named after the repository."""
     name = repository.rpartition("/")[2] or "workspace"
     return Places(
         (
@@ -62,7 +67,7 @@ def places_of_job(workspace: Workspace, repository: str) -> Places:
 
 
 def places_of_action(workspace: Workspace) -> Places:
-    """The folders of the container of an action."""
+    """Return the paths of an action container."""
     return Places(((str(workspace.root), GITHUB),))
 
 
@@ -75,25 +80,25 @@ def _moved(text: str, pairs: tuple[tuple[str, str], ...]) -> str:
 
 HOME: Final = "/github/home"
 _NODE: Final = "/__e/node"
-"""The path of this machine's node in the container: few images have one."""
+"""The mount point of the host's `node`, since few images include one."""
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""The search path of docker if the image names none; docker does not tell it."""
+"""Docker's PATH for images that do not set one. `docker inspect` does not report it."""
 _PID_CHARS_MAX: Final = 20
 _START: Final = 'echo $$ >"$0"; exec "$@"'
-"""Leaves the id by which a step can be ended: to end the engine's client does not end what it has started."""
+"""Records the step's PID, because terminating the engine's client does not terminate the process in the container."""
 _SIGNAL: Final = 'kill -s "$0" -- "-$1"'
 _WHOLE: Final = 'test -d "$0" && for f in "$0"/*; do test -e "$f" || exit 1; done'
-"""Finds links to programs that the container lacks."""
+"""Fails if a directory is missing or has symlinks to programs that do not exist in the container."""
 _KILL: Final = (
     'for s in /proc/[0-9]*/stat; do read -r l <"$s" || continue; p=${s#/proc/}; set -- "$1" ${l##*) }; '
     'if [ "$5" = "$1" ]; then kill -s KILL "${p%/stat}"; fi; done'
 )
-"""Ends the whole session of a step; proc(5)."""
+"""Kills all processes in a step's session; see proc(5)."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobContainer:
-    """A running container; `variables` are those that it has by itself."""
+    """A running job container. `variables` is its base environment."""
 
     client: EngineClient
     exchange: ExchangeFolder
@@ -102,48 +107,48 @@ class JobContainer:
     variables: Mapping[str, str]
 
     async def run(self, command: JobCommand, listener: Callable[[str], None] | Listener) -> Exit:
-        """Runs a command of a step there, as `JobProcesses.run` does it on the host."""
-        file = self.client.new_path("process").name
-        self.exchange.make(file)
-        inside = self.places.inside
-        env = {name: inside(value) for name, value in command.env.items()}
-        given, passed = variable_options(env, self.client.new_path("env"))
+        """Run a step's command in the container, as `JobProcesses.run` does on the host."""
+        pid_file = self.client.new_path("process").name
+        self.exchange.make(pid_file)
+        to_container = self.places.inside
+        env = {name: to_container(value) for name, value in command.env.items()}
+        env_options, client_env = variable_options(env, self.client.new_path("env"))
         try:
             return await self.client.run(
-                *("exec", "--workdir", inside(str(command.cwd)), *given, self.id),
-                *("sh", "-c", _START, inside(self.exchange.path(file)), *map(inside, command.argv)),
-                env=passed,
+                *("exec", "--workdir", to_container(str(command.cwd)), *env_options, self.id),
+                *("sh", "-c", _START, to_container(self.exchange.path(pid_file)), *map(to_container, command.argv)),
+                env=client_env,
                 listener=listener,
-                send_signal=partial(self._signal, file),
+                send_signal=partial(self._signal, pid_file),
             )
         except LimitExceeded:
-            await self._signal(file, signal.SIGKILL)
+            await self._signal(pid_file, signal.SIGKILL)
             raise
         finally:
-            self.exchange.remove(file)
+            self.exchange.remove(pid_file)
 
-    async def _signal(self, file: str, number: signal.Signals) -> None:
-        """Sends a signal to a step's process group there; SIGKILL to its whole session."""
-        pid = self.exchange.read(file, _PID_CHARS_MAX).decode("ascii", "replace").strip()
+    async def _signal(self, pid_file: str, number: signal.Signals) -> None:
+        """Send a signal to a step's process group in the container. SIGKILL goes to the whole session."""
+        pid = self.exchange.read(pid_file, _PID_CHARS_MAX).decode("ascii", "replace").strip()
         if not pid.isdecimal():
-            return  # it has not begun
+            return  # the step has not started
         name = number.name.removeprefix("SIG")
         script = ("sh", "-c", _KILL, name, pid) if number == signal.SIGKILL else ("sh", "-c", _SIGNAL, name, pid)
         try:
             await self.client.engine.ask("exec", self.id, *script)
         except EngineFailed:
-            return  # it has ended meanwhile
+            return  # the step has already exited
 
-    async def sees(self, folder: str) -> bool:
-        """Are the programs of a folder there, which a step has put into the search path?"""
+    async def sees(self, directory: str) -> bool:
+        """Return whether the programs in a directory that a step added to PATH exist in the container."""
         try:
-            await self.client.engine.ask("exec", self.id, "sh", "-c", _WHOLE, self.places.inside(folder))
+            await self.client.engine.ask("exec", self.id, "sh", "-c", _WHOLE, self.places.inside(directory))
         except EngineFailed:
             return False
         return True
 
     async def node(self) -> str:
-        """A node that runs there: this machine's, else the image's. Raises JobStepFailed."""
+        """Return a `node` that runs in the container, preferring the host's. Raise JobStepFailed if there is none."""
         for program in (_NODE, "node"):
             try:
                 await self.client.engine.ask("exec", self.id, program, "--version")
@@ -151,36 +156,36 @@ class JobContainer:
                 continue
             return program
         raise JobStepFailed(
-            "This action is written in JavaScript: neither the container's image has a node, nor does one of this "
-            "machine run in it"
+            "cannot run a JavaScript action: the container's image has no node, and the host's node is missing "
+            "or does not run in the container"
         )
 
 
 async def start_job_container(
-    creation: Creation, exchange: ExchangeFolder, places: Places, network: Sequence[str], spec: ContainerSpec
+    factory: Creation, exchange: ExchangeFolder, paths: Places, network: Sequence[str], spec: ContainerSpec
 ) -> JobContainer:
-    """Starts it with the job's folders, and leaves it running. Raises JobStepFailed."""
+    """Start the job container with the job's directories mounted. Raise JobStepFailed on failure."""
     node = _node_here()
-    made = await creation.start(
+    container = await factory.start(
         spec,
         [
             *(
                 *network,
                 "--workdir",
-                places.inside(str(creation.rules.workspace.source)),
+                paths.inside(str(factory.rules.workspace.source)),
                 "--entrypoint",
                 "tail",
             ),
-            *places.mounts(),
+            *paths.mounts(),
             *(["--volume", f"{node}:{_NODE}:ro"] if node else []),
         ],
         {"HOME": HOME},
         ["-f", "/dev/null"],
     )
-    if not made.is_running:
-        await creation.client.run("logs", made.id, listener=creation.write)
-        raise JobStepFailed(f"The container of {spec.image} has ended at once; its image must have `tail`")
-    return JobContainer(creation.client, exchange, places, made.id, {"PATH": _PATH, **made.env})
+    if not container.is_running:
+        await factory.client.run("logs", container.id, listener=factory.write)
+        raise JobStepFailed(f"the container for {spec.image} exited immediately; the image must include `tail`")
+    return JobContainer(factory.client, exchange, paths, container.id, {"PATH": _PATH, **container.env})
 
 
 def _node_here() -> str | None:

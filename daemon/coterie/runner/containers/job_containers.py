@@ -1,4 +1,4 @@
-"""Runs the containers of one job: its own, its services, and those of its actions.
+"""Manages the containers of one job: the job container, service containers and action containers.
 
 Source: actions/runner, ContainerOperationProvider.cs.
 """
@@ -22,7 +22,7 @@ from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json
 
-if TYPE_CHECKING:  # most jobs have no containers: they need not wait until this is loaded
+if TYPE_CHECKING:  # imported lazily, because most jobs use no containers
     from coterie.runner.containers.creation import Creation
     from coterie.runner.containers.job_container import JobContainer
     from coterie.runner.containers.services import OpenPort, Services
@@ -35,7 +35,7 @@ Supervised = AbstractAsyncContextManager[JobProcesses]
 
 @dataclass(frozen=True, slots=True)
 class JobSetup:
-    """The job that the containers belong to: its folders, its log, and what it may use and reach."""
+    """The directories, log, limits and network access of the job that the containers belong to."""
 
     repository: str
     workspace: Workspace
@@ -48,9 +48,9 @@ class JobSetup:
 
 
 class JobContainers:
-    """Starts them; `job` is the one in which steps run, if there is one.
+    """The containers of one job. `job` is the container in which steps run, if any.
 
-    Nothing is asked of the engine before `open`, since most jobs need none.
+    The engine is not contacted before `open`, since most jobs do not need it.
     """
 
     def __init__(
@@ -58,14 +58,14 @@ class JobContainers:
         engines: Engines,
         setup: JobSetup,
         nursery: trio.Nursery,
-        folder: Path,
+        directory: Path,
         start: Callable[[], Supervised],
         open_port: "OpenPort",
     ) -> None:
         self._engines = engines
         self._setup = setup
         self._nursery = nursery
-        self._folder = folder
+        self._folder = directory
         self._start = start
         self._open_port = open_port
         self._creation: Creation | None = None
@@ -74,7 +74,7 @@ class JobContainers:
         self._services: Services | None = None
 
     async def open(self) -> "Creation":
-        """Finds the engine, and makes the job's folders fit for whatever user a container has. Raises JobStepFailed."""
+        """Detect the engine and make the job's directories writable by any container user. Raise JobStepFailed."""
         if self._creation is None:
             from coterie.runner.containers.creation import Creation
             from coterie.runner.containers.rules import ContainerRules
@@ -83,7 +83,9 @@ class JobContainers:
             try:
                 engine = await self._engines.find()
             except NoEngine as error:
-                raise JobStepFailed(f"This machine has no container engine ({error}); {INSTALL_HINT}") from None
+                raise JobStepFailed(
+                    f"no container engine is available on this machine ({error}); {INSTALL_HINT}"
+                ) from None
             open_to_all(setup.workspace)
             setup.exchange.open_to_all()
             self._nursery.start_soon(self._engines.tidy)
@@ -94,46 +96,46 @@ class JobContainers:
         return self._creation
 
     def context(self) -> dict[str, Json]:
-        """`container` and `services` of the `job` context."""
+        """Return the `container` and `services` entries of the `job` context."""
         if self._services is None:
             return {}
         container: Json = {"network": self.network, **({"id": self.job.id} if self.job else {})}
         return {"container": container, "services": self._services.context(self.network)}
 
     def network_options(self) -> list[str]:
-        """The options that join a container to the job's network; none if it has no network."""
+        """Return the options that attach a container to the job's network, if it has one."""
         return [] if self._services is None else ["--network", self.network, *self._services.host_options()]
 
     async def start(self, job: "ContainerSpec | None", services: "Mapping[str, ContainerSpec]") -> None:
-        """Starts the job's container and its services, and waits for these to be healthy. Raises JobStepFailed."""
+        """Start the job container and services, and wait until the services are healthy. Raise JobStepFailed."""
         from coterie.runner.containers.job_container import places_of_job, start_job_container
         from coterie.runner.containers.services import Services
 
-        creation = await self.open()
-        rules, engine, write = creation.rules, creation.client.engine, self._setup.write
+        factory = await self.open()
+        rules, engine, write = factory.rules, factory.client.engine, self._setup.write
         network = f"{rules.owner}-network"
         try:
             await engine.ask("network", "create", *([] if rules.network else ["--internal"]), network)
         except EngineFailed as error:
-            raise JobStepFailed(f"{engine} cannot make a network for the job's containers: {error}") from None
+            raise JobStepFailed(f"{engine} cannot create a network for the job's containers: {error}") from None
         self.network = network
-        running = self._services = Services(creation, self._open_port if self._setup.own_network else None)
+        service_containers = self._services = Services(factory, self._open_port if self._setup.own_network else None)
         for name, spec in services.items():
-            await running.start(name, spec, self.network_options())
+            await service_containers.start(name, spec, self.network_options())
         if job is not None:
-            write(f"##[group]Starting the job's container {job.image} ({engine})")
-            places = places_of_job(rules.workspace, self._setup.repository)
-            self.job = await start_job_container(creation, self._setup.exchange, places, self.network_options(), job)
+            write(f"##[group]Starting job container {job.image} ({engine})")
+            paths = places_of_job(rules.workspace, self._setup.repository)
+            self.job = await start_job_container(factory, self._setup.exchange, paths, self.network_options(), job)
             write("##[endgroup]")
         for name, spec in services.items():
-            await running.until_healthy(name, spec)
+            await service_containers.until_healthy(name, spec)
 
     async def close(self) -> None:
-        """Removes all that was made for the job. What cannot be removed now is when this program starts again."""
-        creation = self._creation
-        if creation is None:
+        """Remove the job's engine resources. Any that cannot be removed now are cleaned up after the next start."""
+        factory = self._creation
+        if factory is None:
             return
-        client, owner = creation.client, creation.rules.owner
+        client, owner = factory.client, factory.rules.owner
         with trio.CancelScope(shield=True):
             if self._services is not None:
                 with trio.move_on_after(LOGS_S_MAX):
@@ -141,10 +143,10 @@ class JobContainers:
             try:
                 with trio.fail_after(REMOVAL_S_MAX):
                     await remove_owned(client.engine, lambda other: other == owner)
-                    await give_back(creation)
+                    await give_back(factory)
             except (EngineFailed, trio.TooSlowError) as error:
-                reason = str(error) or f"it took more than {REMOVAL_S_MAX:g} s"
-                self._setup.write(f"##[warning]The job's containers cannot be removed: {reason}")
+                reason = str(error) or f"timed out after {REMOVAL_S_MAX:g} s"
+                self._setup.write(f"##[warning]cannot remove the job's containers: {reason}")
             client.close()
 
 
@@ -152,35 +154,35 @@ class JobContainers:
 async def job_containers(
     engines: Engines, setup: JobSetup, start: Callable[[], Supervised], open_port: "OpenPort"
 ) -> AsyncGenerator[JobContainers]:
-    """The containers of one job; they are gone when the context is left."""
-    folder = setup.workspace.root.with_suffix(".engine")
+    """Yield the `JobContainers` of one job, and remove the containers on exit."""
+    directory = setup.workspace.root.with_suffix(".engine")
     try:
         async with trio.open_nursery() as nursery:
-            containers = JobContainers(engines, setup, nursery, folder, start, open_port)
+            containers = JobContainers(engines, setup, nursery, directory, start, open_port)
             try:
                 yield containers
             finally:
                 await containers.close()
     finally:
-        if folder.exists():
-            remove_tree(folder)
+        if directory.exists():
+            remove_tree(directory)
 
 
 def open_to_all(workspace: Workspace) -> None:
-    """Lets any user write there; nobody else on this machine comes by, since the folder around it is closed."""
+    """Make the job's directories writable by any user. The private parent directory keeps other host users out."""
     workspace.root.parent.chmod(0o700)
-    for folder in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files):
-        folder.chmod(0o777)
+    for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files):
+        directory.chmod(0o777)
     workspace.actions.chmod(0o755)
 
 
-async def give_back(creation: "Creation") -> None:
-    """Makes this user the owner of all in the job's folders: what others left there could not be removed."""
-    engine, root = creation.client.engine, creation.rules.workspace.root
+async def give_back(factory: "Creation") -> None:
+    """Change the owner of the job's files to the current user, so that files of container users can be deleted."""
+    engine, root = factory.client.engine, factory.rules.workspace.root
     if not os.geteuid():
         return
     owner = "0:0" if engine.is_rootless else f"{os.geteuid()}:{os.getegid()}"
-    for image in dict.fromkeys(creation.images):
+    for image in dict.fromkeys(factory.images):
         options = ("--rm", "--user", "0:0", "--network", "none", "--volume", f"{root}:/job", "--entrypoint", "chown")
         try:
             await engine.ask("run", *options, image, "-R", "-h", owner, "/job")

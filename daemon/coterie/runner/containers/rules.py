@@ -1,6 +1,6 @@
-"""The rules for the options of containers.
+"""Validates and builds container options.
 
-Where jobs are isolated, a container must not be a way around it: it gets nothing of the machine but the job's folders.
+When jobs are isolated, a container must not bypass the isolation: it can access only the job's directories.
 """
 
 import os
@@ -30,7 +30,7 @@ _SOCKET: Final = "/var/run/docker.sock"
 
 @dataclass(frozen=True, slots=True)
 class ContainerRules:
-    """The rules for the containers of one job. `owner` begins the names of all that is made for it."""
+    """The rules for one job's containers. `owner` is the name prefix of all of the job's engine resources."""
 
     engine: Engine
     owner: str
@@ -40,63 +40,68 @@ class ContainerRules:
     network: bool
 
     def options(self, text: str) -> list[str]:
-        """`options` of a container as separate words. Raises JobStepFailed for one that would lead out of the job."""
+        """Split a container's `options` into arguments. Raise JobStepFailed for an option that would break
+        isolation.
+        """
         try:
-            words = shlex.split(text)
+            arguments = shlex.split(text)
         except ValueError as error:
-            raise JobStepFailed(f"The container options {text!r} cannot be read: {error}") from None
+            raise JobStepFailed(f"cannot parse the container options {text!r}: {error}") from None
         if self.level != "host":
-            for name, value in _named(words):
-                # `--env NAME` alone would bring the variable from the daemon's environment.
+            for name, value in _named(arguments):
+                # `--env NAME` without a value would copy the variable from the daemon's environment.
                 if name not in _FLAGS | _VALUES or (name in ("--env", "-e") and "=" not in value):
                     raise JobStepFailed(
-                        f"The container option '{name}' is not allowed here: jobs are isolated ({self.level}). "
-                        "The machine's owner can allow it by `isolation: host`."
+                        f"container option '{name}' is not allowed because jobs are isolated ({self.level}). The "
+                        "machine's owner can allow it with `isolation: host`."
                     )
-            # A name is the engine's, and two jobs may ask for the same; what reaches the container reaches an alias.
-            return [re.sub("^--name(?==|$)", "--network-alias", word) for word in words]
-        return words
+            # Container names are global, so two jobs could collide. A network alias is just as reachable.
+            return [re.sub("^--name(?==|$)", "--network-alias", argument) for argument in arguments]
+        return arguments
 
     def volume(self, text: str) -> str:
-        """A volume: a named one is the job's own, and ends with it. Raises JobStepFailed for the machine's folders."""
-        source, colon, rest = text.partition(":")
-        if not colon or rest in ("ro", "rw"):
-            return text  # without a name
+        """Return the value for `--volume`. Named volumes are private to the job and are removed with it.
+
+        Raise JobStepFailed for a host directory that the job may not access.
+        """
+        source, colon, target = text.partition(":")
+        if not colon or target in ("ro", "rw"):
+            return text  # an anonymous volume
         if not source.startswith(("/", ".", "~")):
-            return f"{self.owner}-{source}:{rest}"
-        folder, own = os.path.normpath(source), os.path.realpath(self.workspace.root)
-        if os.path.realpath(folder).startswith(own + "/"):
-            os.makedirs(folder, exist_ok=True)  # as docker does
+            return f"{self.owner}-{source}:{target}"
+        directory, job_root = os.path.normpath(source), os.path.realpath(self.workspace.root)
+        if os.path.realpath(directory).startswith(job_root + "/"):
+            os.makedirs(directory, exist_ok=True)  # as Docker does
         elif self.level != "host":
             raise JobStepFailed(
-                f"The volume '{text}' is not allowed here: jobs are isolated ({self.level}), and see nothing of this "
-                "machine but their own folders. The machine's owner can allow it by `isolation: host`."
+                f"volume '{text}' is not allowed because jobs are isolated ({self.level}) and can mount only "
+                "their own directories. The machine's owner can allow it with `isolation: host`."
             )
-        return f"{folder}:{rest}"
+        return f"{directory}:{target}"
 
     def build_options(self) -> list[str]:
-        """Options of every build of an image. Engines know no limit of processes for it."""
+        """Return the options for every image build. Engines do not support a process limit for builds."""
         limits = ["--memory", str(self.limits.memory)] if self.limits.memory and "memory" in self.engine.limits else []
         return [*limits, *([] if self.network else ["--network", "none"])]
 
-    def own_options(self, asked: Sequence[str] = ()) -> list[str]:
-        """Options of every container: the limits of the job, and where nothing is isolated the engine's own socket.
+    def own_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
+        """Return the options for every container: the job's limits and, without isolation, the Docker socket.
 
-        These stand last, and so undo those of the workflow: `asked` are its options, which may set lower limits.
+        These go last and override the workflow's options, but lower limits in `workflow_options` are honored.
         """
-        limits, can, lower = self.limits, self.engine.limits, dict(_named(asked))
-        words: list[str] = ["--stop-timeout", "0"]
-        if limits.memory and "memory" in can:
-            least = min(limits.memory, _bytes(lower.get("--memory") or lower.get("-m", "")) or limits.memory)
-            words += ["--memory", str(least)]
-        if limits.cpus and "cpu" in can:
-            words += ["--cpus", f"{min(limits.cpus, _number(lower.get('--cpus', '')) or limits.cpus):g}"]
-        if limits.processes and "pids" in can:
-            least = min(limits.processes, int(_number(lower.get("--pids-limit", ""))) or limits.processes)
-            words += ["--pids-limit", str(least)]
+        limits, supported, requested = self.limits, self.engine.limits, dict(_named(workflow_options))
+        arguments: list[str] = ["--stop-timeout", "0"]
+        if limits.memory and "memory" in supported:
+            limit = min(limits.memory, _bytes(requested.get("--memory") or requested.get("-m", "")) or limits.memory)
+            arguments += ["--memory", str(limit)]
+        if limits.cpus and "cpu" in supported:
+            arguments += ["--cpus", f"{min(limits.cpus, _number(requested.get('--cpus', '')) or limits.cpus):g}"]
+        if limits.processes and "pids" in supported:
+            limit = min(limits.processes, int(_number(requested.get("--pids-limit", ""))) or limits.processes)
+            arguments += ["--pids-limit", str(limit)]
         if self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET):
-            words += ["--volume", f"{_SOCKET}:{_SOCKET}"]
-        return words
+            arguments += ["--volume", f"{_SOCKET}:{_SOCKET}"]
+        return arguments
 
 
 _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
@@ -104,9 +109,9 @@ _UNITS: Final = ("", "k", "m", "g", "t", "p")
 
 
 def _bytes(text: str) -> int:
-    """A size as engines read it, such as 512m; 0 for what is none."""
-    found = _SIZE.fullmatch(text)
-    return int(float(found[1]) * 1024 ** _UNITS.index(found[2].lower())) if found else 0
+    """Parse a size such as 512m into bytes, as engines do. Return 0 if it is invalid."""
+    match = _SIZE.fullmatch(text)
+    return int(float(match[1]) * 1024 ** _UNITS.index(match[2].lower())) if match else 0
 
 
 def _number(text: str) -> float:
@@ -114,15 +119,15 @@ def _number(text: str) -> float:
 
 
 def port_option(text: str) -> str:
-    """A port to publish: on loopback, unless the workflow names an address."""
+    """Return the value for `--publish`, bound to loopback unless the workflow specifies an address."""
     if text.count(":") > 1 or "[" in text:
         return text
     return f"127.0.0.1:{text}" if ":" in text else f"127.0.0.1::{text}"
 
 
-def _named(words: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """The options with their values."""
-    pending = iter(words)
-    for word in pending:
-        name, equals, value = word.partition("=")
+def _named(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and value of each option."""
+    pending = iter(arguments)
+    for argument in pending:
+        name, equals, value = argument.partition("=")
         yield name, next(pending, "") if name in _VALUES and not equals else value

@@ -1,4 +1,4 @@
-"""The services of one job: starts them, waits for them, and tells in the end what they said.
+"""Starts the service containers of one job, waits until they are healthy, and logs their output at the end.
 
 Source: actions/runner, ContainerOperationProvider.cs.
 """
@@ -17,36 +17,37 @@ from coterie.sandbox.isolation.job_processes import CannotStart, LimitExceeded, 
 from coterie_protocols.workflow.model import Json
 
 LINES_MAX: Final = 1000
-"""The last lines of each service that get into the job's log."""
+"""The number of trailing output lines of each service that are copied to the job's log."""
 OpenPort = Callable[[int, int], Awaitable[None]]
-"""Lets the steps of the job reach a port of this machine's loopback, as the second port of their own."""
+"""Makes a host loopback port (first argument) reachable at a port in the job's network (second argument)."""
 _FIXED: Final = re.compile(r"(?:127\.0\.0\.1:)?(\d+):(\d+)(?:/tcp)?", re.ASCII)
 
 
 class Services:
-    """The services that have been started, by name. `open_port` is for jobs that have a network of their own."""
+    """The started service containers by name. `open_port` is set for jobs that have a private network."""
 
-    def __init__(self, creation: Creation, open_port: OpenPort | None) -> None:
-        self._creation = creation
+    def __init__(self, factory: Creation, open_port: OpenPort | None) -> None:
+        self._creation = factory
         self._open_port = open_port
         self._started = dict[str, Inspected]()
 
     def context(self, network: str) -> dict[str, Json]:
-        """The context `job.services`."""
+        """Return the `job.services` context."""
         return {
-            name: {"id": made.id, "network": network, "ports": dict(made.ports)} for name, made in self._started.items()
+            name: {"id": container.id, "network": network, "ports": dict(container.ports)}
+            for name, container in self._started.items()
         }
 
     def host_options(self) -> list[str]:
-        """The options by which a container knows the addresses of the services."""
-        # Podman's name server forgets names for a moment when other containers come and go.
-        known = self._started if self._creation.client.engine.is_podman else {}
-        return [word for name, made in known.items() for word in ("--add-host", f"{name}:{made.address}")]
+        """Return the `--add-host` options that give a container the addresses of the services."""
+        # Podman's DNS server briefly fails to resolve names when other containers start or stop.
+        services = self._started if self._creation.client.engine.is_podman else {}
+        return [word for name, container in services.items() for word in ("--add-host", f"{name}:{container.address}")]
 
     async def start(self, name: str, spec: ContainerSpec, network: Sequence[str]) -> None:
-        """Starts one with the options that join it to the job's network. Raises JobStepFailed."""
+        """Start a service. `network` holds the options that attach it to the job's network. Raise JobStepFailed."""
         write = self._creation.write
-        write(f"##[group]Starting the service {name} {spec.image} ({self._creation.client.engine})")
+        write(f"##[group]Starting service {name} {spec.image} ({self._creation.client.engine})")
         entrypoint = words_of(spec.entrypoint)
         options = [*network, "--network-alias", name, *(["--entrypoint", entrypoint[0]] if entrypoint else [])]
         arguments = [*entrypoint[1:], *words_of(spec.command)]
@@ -54,39 +55,39 @@ class Services:
             self._started[name] = await self._creation.start(spec, options, {}, arguments)
         else:
             spec, fixed = without_fixed_ports(spec)
-            made = await self._creation.start(spec, options, {}, arguments)
-            self._started[name] = replace(made, ports={**made.ports, **fixed})
-            for inside, port in made.ports.items():
-                await self._open_port(int(port), int(fixed.get(inside, port)))
+            container = await self._creation.start(spec, options, {}, arguments)
+            self._started[name] = replace(container, ports={**container.ports, **fixed})
+            for container_port, port in container.ports.items():
+                await self._open_port(int(port), int(fixed.get(container_port, port)))
         write("##[endgroup]")
 
     async def until_healthy(self, name: str, spec: ContainerSpec) -> None:
-        """Waits until its check passes, if it has one. Raises JobStepFailed."""
+        """Wait until the service's health check passes, if it has one. Raise JobStepFailed if it does not."""
         engine, write = self._creation.client.engine, self._creation.write
         try:
             healthy = await is_healthy(engine, self._started[name].id, lambda: write(f"Waiting for the service {name}"))
         except EngineFailed as error:
             raise JobStepFailed(f"{engine}: {error}") from None
         if not healthy:
-            raise JobStepFailed(f"The service {name} ({spec.image}) does not become healthy")
+            raise JobStepFailed(f"service {name} ({spec.image}) did not become healthy")
 
     async def tell_logs(self) -> None:
-        """Writes what they said into the job's log."""
+        """Copy the output of the services to the job's log."""
         client, write = self._creation.client, self._creation.write
-        for name, made in self._started.items():
-            write(f"##[group]What the service {name} said")
+        for name, container in self._started.items():
+            write(f"##[group]Logs of service {name}")
             try:
-                await client.run("logs", "--tail", str(LINES_MAX), made.id, listener=write)
+                await client.run("logs", "--tail", str(LINES_MAX), container.id, listener=write)
             except (CannotStart, SupervisorLost, LimitExceeded) as error:
-                write(f"##[warning]It cannot be read: {error}")
+                write(f"##[warning]cannot read the service's logs: {error}")
             write("##[endgroup]")
 
 
 def without_fixed_ports(spec: ContainerSpec) -> tuple[ContainerSpec, dict[str, str]]:
-    """The service at free ports of this machine, and the ports of the job that stand for them.
+    """Return `spec` with ephemeral host ports, and the fixed port that the job requested for each container port.
 
-    So two jobs with networks of their own can ask for the same port.
+    This lets two jobs with private networks request the same port.
     """
-    found = [(port, _FIXED.fullmatch(port)) for port in spec.ports]
-    fixed = {match[2]: match[1] for _, match in found if match}
-    return replace(spec, ports=tuple(match[2] if match else port for port, match in found)), fixed
+    port_matches = [(port, _FIXED.fullmatch(port)) for port in spec.ports]
+    fixed = {match[2]: match[1] for _, match in port_matches if match}
+    return replace(spec, ports=tuple(match[2] if match else port for port, match in port_matches)), fixed

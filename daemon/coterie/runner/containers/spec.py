@@ -18,7 +18,7 @@ Evaluate = Callable[[str], Json]
 
 @dataclass(frozen=True, slots=True)
 class ContainerSpec:
-    """One container, evaluated."""
+    """The evaluated definition of a container."""
 
     image: str
     env: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -31,38 +31,40 @@ class ContainerSpec:
     command: str = ""
 
 
-def container_spec(written: Container, evaluate: Evaluate) -> ContainerSpec | None:
-    """None where the image comes to the empty text. Raises ExpressionError, JobStepFailed."""
-    image = evaluate(written.image)
+def container_spec(definition: Container, evaluate: Evaluate) -> ContainerSpec | None:
+    """Evaluate a container definition. Return None if its image is empty. Raise ExpressionError or JobStepFailed."""
+    image = evaluate(definition.image)
     if isinstance(image, dict):
         return _from_value(image)
     spec = ContainerSpec(
         image=_image(image),
-        env={to_text(evaluate(name)): to_text(evaluate(value)) for name, value in written.env.items()},
-        ports=_texts([evaluate(port) for port in written.ports]),
-        volumes=_texts([evaluate(volume) for volume in written.volumes]),
-        options=to_text(evaluate(written.options)),
-        username=to_text(evaluate(written.username)),
-        password=to_text(evaluate(written.password)),
-        entrypoint=to_text(evaluate(written.entrypoint)),
-        command=to_text(evaluate(written.command)),
+        env={to_text(evaluate(name)): to_text(evaluate(value)) for name, value in definition.env.items()},
+        ports=_texts([evaluate(port) for port in definition.ports]),
+        volumes=_texts([evaluate(volume) for volume in definition.volumes]),
+        options=to_text(evaluate(definition.options)),
+        username=to_text(evaluate(definition.username)),
+        password=to_text(evaluate(definition.password)),
+        entrypoint=to_text(evaluate(definition.entrypoint)),
+        command=to_text(evaluate(definition.command)),
     )
     return spec if spec.image else None
 
 
-def service_specs(written: Mapping[str, Container], evaluate: Evaluate) -> dict[str, ContainerSpec]:
-    """The services that have an image, by name. Raises ExpressionError, JobStepFailed."""
+def service_specs(definitions: Mapping[str, Container], evaluate: Evaluate) -> dict[str, ContainerSpec]:
+    """Evaluate the services and return those that have an image, by name. Raise ExpressionError or JobStepFailed."""
     specs = dict[str, ContainerSpec | None]()
-    for name, service in written.items():
+    for name, service in definitions.items():
         if name == INSERT_KEY:
-            specs.update({each: _from_value(value) for each, value in _fields(evaluate(service.image)).items()})
+            specs.update(
+                {service_name: _from_value(value) for service_name, value in _fields(evaluate(service.image)).items()}
+            )
         else:
             specs[name] = container_spec(service, evaluate)
     return {name: spec for name, spec in specs.items() if spec is not None}
 
 
 def _from_value(value: Json) -> ContainerSpec | None:
-    """Reads a container that an expression gives as a whole."""
+    """Parse a container definition that is the result of a single expression."""
     if not isinstance(value, dict):
         image = _image(value)
         return ContainerSpec(image) if image else None
@@ -88,7 +90,7 @@ def _image(value: Json) -> str:
 
 def _texts(value: Json) -> tuple[str, ...]:
     items = value if isinstance(value, list) else [] if value is None else [value]
-    flat = [each for item in items for each in (item if isinstance(item, list) else [item])]
+    flat = [element for item in items for element in (item if isinstance(item, list) else [item])]
     return tuple(to_text(item) for item in flat if item not in (None, ""))
 
 
@@ -96,5 +98,5 @@ def _fields(value: Json) -> Mapping[str, Json]:
     if value is None or value == "":
         return {}
     if not isinstance(value, dict):
-        raise JobStepFailed("A container and its parts must be mappings")
+        raise JobStepFailed("a container definition and its `env` and `credentials` must be mappings")
     return cast("Mapping[str, Json]", value)

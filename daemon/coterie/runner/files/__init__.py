@@ -1,1 +1,1 @@
-"""Holds the files of a job: its folders, what it exchanges with the runner, and patterns and digests of files."""
+"""File handling for jobs: the exchange directory, glob patterns and `hashFiles`."""

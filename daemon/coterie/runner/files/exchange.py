@@ -1,7 +1,7 @@
-"""The folder through which the runner and the steps of a job hand each other files.
+"""The directory through which the runner and a job's steps exchange files.
 
-Steps can do there as they like, and the daemon sees more of the machine than they do: so it holds on to the folder
-itself, makes only new files in it, and reads none but plain ones.
+Steps control its contents, and the daemon can access more of the machine than they can. The daemon therefore holds a
+file descriptor for the directory, writes only to newly created files, and reads only regular files.
 """
 
 import os
@@ -21,11 +21,11 @@ _CHUNK_BYTES: Final = 1024 * 1024
 
 
 class UnexpectedFile(Exception):
-    """A step has put something where the runner wants to make a file."""
+    """A step has placed something unexpected at a path that the runner uses."""
 
 
 class ExchangeFolder:
-    """Use it as a context, or close it."""
+    """An open exchange directory. Use it as a context manager."""
 
     def __init__(self, path: Path) -> None:
         self._place = path
@@ -42,21 +42,21 @@ class ExchangeFolder:
         os.close(self._folder)
 
     def open_to_all(self) -> None:
-        """Lets all users write the files that are made from now on: in a container a step may be anybody."""
+        """Make files created from now on writable by all users, since a step in a container may run as any user."""
         self._mode = 0o666
 
     def path(self, name: str) -> str:
-        """The path of a file for steps."""
+        """Return the path at which steps access the file `name`."""
         return f"{self._path}/{name}"
 
     def make(self, name: str, data: bytes = b"") -> None:
-        """Makes a new file. Raises DiskFailed, UnexpectedFile."""
+        """Create a new file. Raise DiskFailed or UnexpectedFile on failure."""
         with disk_errors(self._place):
             descriptor = self._new(name)
             try:
-                rest = memoryview(data)
-                while rest:
-                    rest = rest[os.write(descriptor, rest) :]
+                remaining = memoryview(data)
+                while remaining:
+                    remaining = remaining[os.write(descriptor, remaining) :]
             finally:
                 os.close(descriptor)
 
@@ -64,13 +64,13 @@ class ExchangeFolder:
         try:
             descriptor = os.open(name, _NEW, 0o600, dir_fd=self._folder)
         except FileExistsError:
-            raise UnexpectedFile(f"a step has put something in the place of {self.path(name)}") from None
+            raise UnexpectedFile(f"cannot create {self.path(name)}: a step has already created it") from None
         if self._mode != 0o600:
-            os.fchmod(descriptor, self._mode)  # whatever the umask is
+            os.fchmod(descriptor, self._mode)  # regardless of the umask
         return descriptor
 
     def read(self, name: str, bytes_max: int) -> bytes:
-        """The first `bytes_max` + 1 bytes of a file; none where a step removed it, or put there what is no file."""
+        """Return the first `bytes_max` + 1 bytes of a file, or no bytes if it is missing or not a regular file."""
         try:
             if not _has_text(os.stat(name, dir_fd=self._folder, follow_symlinks=False)):
                 return b""
@@ -80,16 +80,16 @@ class ExchangeFolder:
             return b""
 
     def size_bytes(self, name: str) -> int:
-        """The size of a file; 0 if there is none."""
+        """Return the size of a file, or 0 if it is missing."""
         try:
             return os.stat(name, dir_fd=self._folder, follow_symlinks=False).st_size
         except OSError:
             return 0
 
     def lend(self, source: Path, name: str, checkpoint: Callable[[], None]) -> None:
-        """Makes a copy of one of our own files, which steps may change. Raises DiskFailed, UnexpectedFile.
+        """Copy a daemon file into the directory, where steps may modify it. Raise DiskFailed or UnexpectedFile.
 
-        Blocks as long as that takes; `checkpoint` is called now and then, and may raise to stop.
+        This call blocks. `checkpoint` is called periodically and may raise to abort the copy.
         """
         with disk_errors(self._place), source.open("rb") as file, os.fdopen(self._new(name), "wb") as out:
             while chunk := file.read(_CHUNK_BYTES):
@@ -98,24 +98,24 @@ class ExchangeFolder:
 
     @contextmanager
     def taken(self, name: str) -> Generator[Path]:
-        """A path by which we can read what a step left under `name`, and nothing else; it is gone afterwards.
+        """Yield a path that is pinned to the file a step left at `name`, and delete the file on exit.
 
-        Raises UnexpectedFile where that is no plain file.
+        Raise UnexpectedFile if it is not a regular file.
         """
         try:
             descriptor = os.open(name, _PLAIN, dir_fd=self._folder)
         except OSError as error:
-            raise UnexpectedFile(f"{self.path(name)} cannot be read: {error.strerror}") from None
+            raise UnexpectedFile(f"cannot read {self.path(name)}: {error.strerror}") from None
         try:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise UnexpectedFile(f"a step has put something else in the place of {self.path(name)}")
+                raise UnexpectedFile(f"cannot read {self.path(name)}: not a regular file")
             yield Path(f"/proc/self/fd/{descriptor}")
         finally:
             os.close(descriptor)
             self.remove(name)
 
     def remove(self, name: str) -> None:
-        """Removes a file, if it is there; a folder that a step made in its place stays."""
+        """Remove a file if it exists. A directory that a step created in its place is not removed."""
         try:
             os.unlink(name, dir_fd=self._folder)
         except OSError:

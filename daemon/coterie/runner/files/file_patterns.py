@@ -1,8 +1,10 @@
-"""File patterns as the actions of GitHub have them: what `path` of an artifact or a cache, or `hashFiles`, stands for.
+"""Glob patterns as GitHub's actions use them, in the `path` of artifacts and caches and in `hashFiles`.
 
-One pattern a line; `#` begins a comment, `!` excludes what lines before it included, `~` is HOME, and what is
-relative begins in the workspace. `*`, `?` and `[…]` stay within a name, `**` spans folders, dot files match, and there
-are neither braces nor extended globs. Source: actions/toolkit, packages/glob; minimatch, with the options given there.
+Each line is one pattern. `#` starts a comment, `!` excludes what earlier lines included, `~` is HOME, and relative
+patterns start in the workspace. `*`, `?` and `[…]` match within one path segment, `**` spans directories, and dotfiles
+match. Braces and extended globs are not supported.
+
+Source: actions/toolkit, packages/glob; minimatch, with the options used there.
 """
 
 import os
@@ -19,12 +21,12 @@ _SEVERAL_FOLDERS: Final = "(?:[^/]+/)"
 
 
 class BadFilePattern(ValueError):
-    """A pattern that cannot be understood; the text says why."""
+    """A pattern is invalid. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class FoundFile:
-    """A file or folder that matches. `path` is absolute, and goes through the symlinks that led there."""
+    """A matching file or directory. `path` is absolute, and symlinks in it are not resolved."""
 
     path: str
     is_folder: bool
@@ -32,7 +34,7 @@ class FoundFile:
 
 @dataclass(frozen=True, slots=True)
 class _Pattern:
-    """A pattern below the root folder. Its regular expressions see names that each end in a slash."""
+    """An absolute pattern. Its regular expressions expect a slash after each path segment."""
 
     segments: tuple[str, ...]
     negated: bool
@@ -42,7 +44,7 @@ class _Pattern:
     search_path: str
 
     def may_hold(self, names: Sequence[str]) -> bool:
-        """Can something at or below this path match?"""
+        """Return whether this path or one of its descendants can match."""
         for position, name in enumerate(names):
             if position == len(self.parts):
                 return False
@@ -55,13 +57,13 @@ class _Pattern:
 
 
 class FilePatterns:
-    """The patterns of `text`, one a line; `folder` and `home` are absolute. Raises BadFilePattern."""
+    """The patterns in `text`, one per line. `directory` and `home` must be absolute. Raises BadFilePattern."""
 
-    def __init__(self, text: str, folder: str, home: str, descendants: bool = True) -> None:
+    def __init__(self, text: str, directory: str, home: str, descendants: bool = True) -> None:
         lines = [line.strip() for line in text.split("\n")]
-        explicit = [_read(line, folder, home) for line in lines if line and not line.startswith("#")]
+        explicit = [_read(line, directory, home) for line in lines if line and not line.startswith("#")]
         self.search_paths = _search_paths(explicit)
-        """The fixed beginnings of the patterns, without those below another."""
+        """The literal prefixes of the patterns, except those nested in another prefix."""
         self._patterns: list[_Pattern] = []
         for pattern in explicit:
             self._patterns.append(pattern)
@@ -69,49 +71,49 @@ class FilePatterns:
                 self._patterns.append(_below(pattern))
 
     def find(self, *, follow: bool = True, hidden: bool = True, within: str | None = None) -> Iterator[FoundFile]:
-        """Finds matching files, depth first, the names of a folder in the order of their bytes.
+        """Yield the matching files depth first, visiting the entries of a directory in byte order.
 
-        With `follow`, symlinks are what they lead to, those that lead nowhere are passed over, and a circle is entered
-        once. With `within`, nothing outside of that folder is looked at. Raises OSError for what cannot be read.
+        With `follow`, symlinks are followed, broken ones are skipped, and a cycle is traversed once. With `within`,
+        nothing outside that directory is visited. Raise OSError if a path cannot be read.
         """
-        starts = [(path, tuple[str, ...]()) for path in reversed(self.search_paths) if os.path.lexists(path)]
-        while starts:
-            path, above = starts.pop()
+        stack = [(path, tuple[str, ...]()) for path in reversed(self.search_paths) if os.path.lexists(path)]
+        while stack:
+            path, ancestors = stack.pop()
             if within is not None and not _related(path, within):
                 continue
             names = [name for name in path.split("/") if name]
-            file, folder = self._matches("".join(f"{name}/" for name in names))
+            matches_file, matches_directory = self._matches("".join(f"{name}/" for name in names))
             descend = any(not pattern.negated and pattern.may_hold(names) for pattern in self._patterns)
-            status = _status(path, follow) if file or folder or descend else None
+            status = _status(path, follow) if matches_file or matches_directory or descend else None
             if status is None or (not hidden and names and names[-1].startswith(".")):
                 continue
             if not stat.S_ISDIR(status.st_mode):
-                if file:
+                if matches_file:
                     yield FoundFile(path, False)
                 continue
             if follow:
                 real = os.path.realpath(path)
-                if real in above:
+                if real in ancestors:
                     continue
-                above = (*above, real)
-            if folder:
+                ancestors = (*ancestors, real)
+            if matches_directory:
                 yield FoundFile(path, True)
             if descend:
-                below = sorted(os.listdir(path), key=os.fsencode, reverse=True)
-                starts += [(os.path.join(path, name), above) for name in below]
+                children = sorted(os.listdir(path), key=os.fsencode, reverse=True)
+                stack += [(os.path.join(path, name), ancestors) for name in children]
 
     def matches(self, path: str) -> bool:
-        """Does this absolute path match, be it a file or a folder?"""
+        """Return whether an absolute path matches, as either a file or a directory."""
         return any(self._matches("".join(f"{name}/" for name in path.split("/") if name)))
 
     def _matches(self, path: str) -> tuple[bool, bool]:
-        """Does the path match as a file, and as a folder? The last line that matches decides."""
-        file = folder = False
+        """Return whether the path matches as a file and as a directory. The last matching pattern wins."""
+        matches_file = matches_directory = False
         for pattern in self._patterns:
             if pattern.whole.fullmatch(path):
-                folder = not pattern.negated
-                file = file if pattern.folders_only else not pattern.negated
-        return file, folder
+                matches_directory = not pattern.negated
+                matches_file = matches_file if pattern.folders_only else not pattern.negated
+        return matches_file, matches_directory
 
 
 def _related(path: str, within: str) -> bool:
@@ -127,32 +129,32 @@ def _status(path: str, follow: bool) -> os.stat_result | None:
         return None
 
 
-def _read(line: str, folder: str, home: str) -> _Pattern:
+def _read(line: str, directory: str, home: str) -> _Pattern:
     negated = False
-    bare = line
-    while bare.startswith("!"):
+    body = line
+    while body.startswith("!"):
         negated = not negated
-        bare = bare[1:].strip()
-    if not bare:
-        raise BadFilePattern(f"Invalid pattern '{line}'. It names nothing.")
-    written = [name for name in bare.split("/") if name]
-    literals = [literal_name(name) for name in written]
-    if ".." in literals or "." in literals[0 if bare.startswith("/") else 1 :]:
-        raise BadFilePattern(f"Invalid pattern '{bare}'. Relative pathing '.' and '..' is not allowed.")
-    if bare.startswith("/"):
+        body = body[1:].strip()
+    if not body:
+        raise BadFilePattern(f"Invalid pattern '{line}'. The pattern is empty.")
+    segments = [name for name in body.split("/") if name]
+    literals = [literal_name(name) for name in segments]
+    if ".." in literals or "." in literals[0 if body.startswith("/") else 1 :]:
+        raise BadFilePattern(f"Invalid pattern '{body}'. Relative pathing '.' and '..' is not allowed.")
+    if body.startswith("/"):
         root: list[str] = []
-    elif written[0] == "~":
-        root, written = _escaped(home), written[1:]
+    elif segments[0] == "~":
+        root, segments = _escaped(home), segments[1:]
     else:
-        root, written = _escaped(folder), written[1:] if written[0] == "." else written
-    return _pattern((*root, *written), negated, bare.endswith("/"))
+        root, segments = _escaped(directory), segments[1:] if segments[0] == "." else segments
+    return _pattern((*root, *segments), negated, body.endswith("/"))
 
 
-def _escaped(folder: str) -> list[str]:
-    return [re.sub(r"([\\*?\[])", r"\\\1", name) for name in folder.split("/") if name]
+def _escaped(directory: str) -> list[str]:
+    return [re.sub(r"([\\*?\[])", r"\\\1", name) for name in directory.split("/") if name]
 
 
-def _pattern(segments: tuple[str, ...], negated: bool, folders_only: bool) -> _Pattern:
+def _pattern(segments: tuple[str, ...], negated: bool, directories_only: bool) -> _Pattern:
     parts = tuple(None if segment == GLOBSTAR else name_expression(segment) for segment in segments)
     fixed: list[str] = []
     for segment in segments:
@@ -163,7 +165,7 @@ def _pattern(segments: tuple[str, ...], negated: bool, folders_only: bool) -> _P
     return _Pattern(
         segments=segments,
         negated=negated,
-        folders_only=folders_only,
+        folders_only=directories_only,
         whole=re.compile(_whole(parts), re.DOTALL),
         parts=tuple(None if part is None else re.compile(part, re.DOTALL) for part in parts),
         search_path="/" + "/".join(fixed),
@@ -171,7 +173,10 @@ def _pattern(segments: tuple[str, ...], negated: bool, folders_only: bool) -> _P
 
 
 def _whole(parts: Sequence[str | None], below: bool = False) -> str:
-    """The expression for all segments, None being any number of folders; with `below` for what is deeper down."""
+    """Return the regular expression for a whole path. A part that is None matches any number of directories.
+
+    With `descendants`, the expression matches the descendants of the path instead.
+    """
     groups = [""]
     for part in parts:
         if part is None:
@@ -182,7 +187,7 @@ def _whole(parts: Sequence[str | None], below: bool = False) -> str:
 
 
 def _below(pattern: _Pattern) -> _Pattern:
-    """A folder stands for all below it."""
+    """Return a pattern that matches all descendants of the directories that `pattern` matches."""
     return _Pattern(
         segments=(*pattern.segments, GLOBSTAR),
         negated=pattern.negated,

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class NotHashed(ExpressionError):
-    """An expression wants a hash that has not been computed, in a place where nobody can wait for it."""
+    """An expression needs a hash that has not been computed, in a context that cannot wait for it."""
 
     def __init__(self, patterns: tuple[str, ...]) -> None:
         super().__init__("evaluation", "hashFiles is not available here")
@@ -32,10 +32,10 @@ class NotHashed(ExpressionError):
 
 
 class FileHashes:
-    """`hashFiles` for expressions, which are evaluated at once, although hashing takes its time.
+    """Provides `hashFiles` to the synchronous expression evaluator, although hashing is slow.
 
-    An expression that wants an unknown hash is left by an exception, the hash is computed in a thread, and the
-    expression is evaluated again: evaluation has no effects, so that nobody can tell.
+    An expression that needs an uncached hash is aborted with an exception, the hash is computed in a thread, and the
+    expression is evaluated again. This is safe because evaluation has no side effects.
     """
 
     def __init__(self, workspace: Path) -> None:
@@ -43,20 +43,22 @@ class FileHashes:
         self._known: dict[tuple[str, ...], str] = {}
 
     def function(self, *patterns: Json) -> str:
-        """Answers `hashFiles` in an expression. Raises NotHashed."""
+        """Implement `hashFiles`. Raise NotHashed if the hash has not been computed yet."""
         key = tuple(map(to_text, patterns))
         if key not in self._known:
             raise NotHashed(key)
         return self._known[key]
 
     async def evaluated(self, read: Callable[[], T]) -> T:
-        """Evaluates `read` once all hashes that it asks for are known. They are forgotten before: files change."""
+        """Call `read`, computing the hashes that it needs. The cache is cleared first, because files may have
+        changed.
+        """
         self._known.clear()
         for _ in range(HASHES_MAX):
             try:
                 return read()
-            except NotHashed as wanted:
-                self._known[wanted.patterns] = await trio.to_thread.run_sync(self._hash, wanted.patterns)
+            except NotHashed as missing:
+                self._known[missing.patterns] = await trio.to_thread.run_sync(self._hash, missing.patterns)
         raise ExpressionError("evaluation", f"more than {HASHES_MAX} calls of hashFiles in one step")
 
     def _hash(self, patterns: tuple[str, ...]) -> str:
@@ -64,20 +66,19 @@ class FileHashes:
 
 
 def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable[[], None]) -> str:
-    """The hash of the files below `workspace` that the patterns match, as hex; empty where none does.
+    """Return the hex digest of the matching files under `workspace`, or "" if none match.
 
-    Blocks as long as reading takes; `checkpoint` is called now and then, and may raise to stop.
-    Raises ExpressionError.
+    This call blocks. `checkpoint` is called periodically and may raise to abort. Raise ExpressionError on failure.
     """
     follow = bool(arguments) and arguments[0].lower() == _FOLLOW
-    inside = str(workspace)
+    root = str(workspace)
     total, count = hashlib.sha256(), 0
     try:
-        patterns = FilePatterns("\n".join(arguments[follow:]), inside, str(workspace.parent / "home"))
-        for found in patterns.find(follow=follow, within=inside):
-            if found.is_folder or os.path.isdir(found.path):
+        patterns = FilePatterns("\n".join(arguments[follow:]), root, str(workspace.parent / "home"))
+        for match in patterns.find(follow=follow, within=root):
+            if match.is_folder or os.path.isdir(match.path):
                 continue
-            digest = _digest(Path(found.path), checkpoint)
+            digest = _digest(Path(match.path), checkpoint)
             if digest is None:
                 continue
             count += 1
@@ -90,7 +91,7 @@ def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable
 
 
 def _digest(path: Path, checkpoint: Callable[[], None]) -> bytes | None:
-    """The digest of a file; None of what is no plain one. Raises OSError where a link leads nowhere."""
+    """Return the digest of a file, or None if it is not a regular file. Raise OSError for a broken symlink."""
     digest = hashlib.sha256()
     file = open_guarded(path, EVERYWHERE)
     if file is None:

@@ -1,6 +1,6 @@
-"""Patterns for one name of a path, in which `*`, `?` and `[…]` stand for characters, as regular expressions.
+"""Translates a glob pattern for one path segment (`*`, `?` and `[…]`) to a regular expression.
 
-Source: minimatch, with the options that actions/toolkit, packages/glob, gives it.
+Source: minimatch, with the options that actions/toolkit, packages/glob, uses.
 """
 
 import re
@@ -27,75 +27,75 @@ _POSIX: Final = {
 
 
 def literal_name(segment: str) -> str:
-    """The one name that a segment stands for; empty where it may stand for several."""
-    literal, at = "", 0
-    while at < len(segment):
-        character = segment[at]
+    """Return the only name that a segment matches, or "" if it can match several."""
+    literal, position = "", 0
+    while position < len(segment):
+        character = segment[position]
         if character in "*?":
             return ""
-        if character == "\\" and at + 1 < len(segment):
-            at += 1
-            character = segment[at]
+        if character == "\\" and position + 1 < len(segment):
+            position += 1
+            character = segment[position]
         elif character == "[":
-            inner = re.compile(r"\[((?:\\.|[^\]\\])*)\]", re.DOTALL).match(segment, at)
-            if inner and inner[1]:
-                bare = re.sub(r"\\(.)", r"\1", inner[1], flags=re.DOTALL)
-                if len(bare) > 1:
+            bracket_match = re.compile(r"\[((?:\\.|[^\]\\])*)\]", re.DOTALL).match(segment, position)
+            if bracket_match and bracket_match[1]:
+                unescaped = re.sub(r"\\(.)", r"\1", bracket_match[1], flags=re.DOTALL)
+                if len(unescaped) > 1:
                     return ""
-                character, at = bare, inner.end() - 1
+                character, position = unescaped, bracket_match.end() - 1
         literal += character
-        at += 1
+        position += 1
     return literal
 
 
 def name_expression(segment: str) -> str:
-    """A segment, and the slash after it, as a regular expression."""
+    """Return the regular expression for a segment and its trailing slash."""
     if set(segment) == {"*"}:
         return "[^/]+/"
     parts = [""]
-    at = 0
-    while at < len(segment):
-        character = segment[at]
-        at += 1
+    position = 0
+    while position < len(segment):
+        character = segment[position]
+        position += 1
         if character == "*":
             parts.append("")
         elif character == "?":
             parts[-1] += "[^/]"
-        elif character == "\\" and at < len(segment):
-            parts[-1] += re.escape(segment[at])
-            at += 1
-        elif character == "[" and (read := _class(segment, at)) is not None:
-            part, at = read
+        elif character == "\\" and position < len(segment):
+            parts[-1] += re.escape(segment[position])
+            position += 1
+        elif character == "[" and (parsed := _class(segment, position)) is not None:
+            part, position = parsed
             parts[-1] += part
         else:
             parts[-1] += re.escape(character)
     return joined(parts, "[^/]") + "/"
 
 
-def _class(segment: str, at: int) -> tuple[str, int] | None:
-    """The class whose content begins at `at`, and where it ends; None if it is not closed.
+def _class(segment: str, position: int) -> tuple[str, int] | None:
+    """Parse the character class whose content starts at `position`. Return its regular expression and end position.
 
-    A range in the wrong order matches nothing, and neither does a class without anything else.
+    Return None if the class is not closed. A reversed range matches nothing, as does a class with only such ranges.
     """
-    negated = segment[at : at + 1] in ("!", "^")
-    at += negated
+    negated = segment[position : position + 1] in ("!", "^")
+    position += negated
     choices: list[str] = []
     first = True
-    while at < len(segment):
-        if segment[at] == "]" and not first:
-            either = "|".join(choices)
+    while position < len(segment):
+        if segment[position] == "]" and not first:
+            alternatives = "|".join(choices)
             if not choices:
-                return _NEVER, at + 1
-            return (f"(?!{either})[^/]" if negated else f"(?:{either})"), at + 1
+                return _NEVER, position + 1
+            return (f"(?!{alternatives})[^/]" if negated else f"(?:{alternatives})"), position + 1
         first = False
-        posix = next((name for name in _POSIX if segment.startswith(name, at)), None)
+        posix = next((name for name in _POSIX if segment.startswith(name, position)), None)
         if posix is not None:
             choices.append(_POSIX[posix])
-            at += len(posix)
+            position += len(posix)
             continue
-        start, at = _character(segment, at)
-        if segment[at : at + 1] == "-" and segment[at + 1 : at + 2] not in ("]", ""):
-            end, at = _character(segment, at + 1)
+        start, position = _character(segment, position)
+        if segment[position : position + 1] == "-" and segment[position + 1 : position + 2] not in ("]", ""):
+            end, position = _character(segment, position + 1)
             if start <= end:
                 choices.append(f"[{re.escape(start)}-{re.escape(end)}]")
         else:
@@ -103,18 +103,19 @@ def _class(segment: str, at: int) -> tuple[str, int] | None:
     return None
 
 
-def _character(segment: str, at: int) -> tuple[str, int]:
-    """The character at `at`, which may be escaped, and where the next begins."""
-    if segment[at] == "\\" and at + 1 < len(segment):
-        return segment[at + 1], at + 2
-    return segment[at], at + 1
+def _character(segment: str, position: int) -> tuple[str, int]:
+    """Return the possibly escaped character at `position`, and the position of the next one."""
+    if segment[position] == "\\" and position + 1 < len(segment):
+        return segment[position + 1], position + 2
+    return segment[position], position + 1
 
 
-def joined(parts: Sequence[str], anything: str) -> str:
-    """The parts with anything between them.
+def joined(parts: Sequence[str], wildcard: str) -> str:
+    """Join `parts`, allowing any number of `wildcard` matches between them.
 
-    Each but the last is taken where it first fits: other places would do no better, and to try them all can take hours.
+    All parts but the last match atomically at their first occurrence. Later occurrences cannot give a better match, and
+    backtracking through them can take hours.
     """
     first, *middle = parts
-    last = f"{anything}*{middle.pop()}" if middle else ""
-    return first + "".join(f"(?>{anything}*?{part})" for part in middle if part) + last
+    last = f"{wildcard}*{middle.pop()}" if middle else ""
+    return first + "".join(f"(?>{wildcard}*?{part})" for part in middle if part) + last

@@ -1,7 +1,6 @@
-"""Works on a job's files for built-in actions and `sudo`, as a process of the job: in its sandbox, within its limits.
+"""Helpers for built-in actions and `sudo`. They run as job processes, in the job's sandbox and within its limits.
 
-Each module is started for a single task, so it imports neither trio nor anything else that loads slowly. What stands
-here is for all of them.
+Each process performs a single task, so these modules must not import trio or other packages that load slowly.
 """
 
 from collections.abc import Generator
@@ -10,15 +9,15 @@ from pathlib import Path
 
 
 def say(text: str) -> None:
-    """Adds a line to the log; a name that holds line breaks does not begin another."""
+    """Write one line to the job's log. Line breaks, for example in file names, are replaced by spaces."""
     print(" ".join(text.splitlines()), flush=True)
 
 
 @contextmanager
 def whole_file(path: str) -> Generator[None]:
-    """Removes the file if what makes it fails: on a full disk others need its room."""
+    """Remove the file if the block fails, so that a partial file does not occupy a full disk."""
     try:
         yield
-    except BaseException:  # also when cancelled: half a file is of use to nobody
+    except BaseException:  # includes cancellation
         Path(path).unlink(missing_ok=True)
         raise

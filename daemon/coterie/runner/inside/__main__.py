@@ -1,7 +1,7 @@
-"""`python -m coterie.runner.inside MODULE[.FUNCTION]`: calls `run` or that function, and prints its answer as JSON.
+"""`python -m coterie.runner.job_helpers MODULE[.FUNCTION]`: calls the function (default `run`) and prints JSON.
 
-Its arguments are JSON in the variable REQUEST, since every user of the machine can see command lines. What is printed
-before the answer is for the log. A UserError becomes `{"failed": …}`.
+The arguments are passed as JSON in the environment variable that REQUEST_VARIABLE names, because command lines are
+visible to all users. Output before the response goes to the job's log. A UserError becomes `{"failed": …}`.
 """
 
 import json
@@ -13,26 +13,26 @@ from coterie_protocols.errors import UserError
 
 REQUEST = "COTERIE_REQUEST"
 ANSWER = "\x1e"
-"""Begins the line that holds the answer: a control character of ASCII that separates records."""
+"""The prefix of the response line: the ASCII record separator."""
 
 
 INTERRUPTED = 130
-"""The exit code that shells give for SIGINT."""
+"""The exit code that shells use for SIGINT."""
 
 
 def main() -> None:
-    """Does the one task."""
+    """Run the task named on the command line and print its response."""
     module, _, function = sys.argv[1].partition(".")
     task = getattr(import_module(f"coterie.runner.inside.{module}"), function or "run")
     try:
-        answer = task(**json.loads(os.environ.pop(REQUEST)))
+        response = task(**json.loads(os.environ.pop(REQUEST)))
     except UserError as error:
-        answer = {"failed": error.message}
+        response = {"failed": error.message}
     except OSError as error:
-        answer = {"failed": ": ".join(str(part) for part in (error.strerror, error.filename) if part) or str(error)}
+        response = {"failed": ": ".join(str(part) for part in (error.strerror, error.filename) if part) or str(error)}
     except KeyboardInterrupt:
-        sys.exit(INTERRUPTED)  # the step is cancelled; where that was is of no use to anybody
-    print(ANSWER + json.dumps(answer), flush=True)
+        sys.exit(INTERRUPTED)  # the step was cancelled, so a traceback would be noise
+    print(ANSWER + json.dumps(response), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Packs what the patterns of an artifact stand for into a zip file, and unpacks it again.
+"""Creates and extracts the zip files of artifacts.
 
 Source: actions/upload-artifact, src/shared/search.ts; actions/toolkit, packages/artifact/src/internal/upload.
 """
@@ -18,21 +18,21 @@ from coterie.runner.inside import say, whole_file
 from coterie_protocols.errors import UserError
 
 _FILE_MODE: Final = 0o100644
-"""GitHub keeps no permissions either: whoever needs them packs a tar file first."""
+"""Permissions are not preserved, as on GitHub. Workflows that need them upload a tar file."""
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
 def pack(patterns: str, out: str, hidden: bool, level: int, single: bool) -> dict[str, int | str]:
-    """Packs into `out`, and tells how many `files` there are. Folders come in only with their files. Raises UserError.
+    """Write the matching files to the zip file `out`, and return the number of `files` and the `digest` of `out`.
 
-    The `digest` is that of `out`. With `single`, only one file may match; its `name` and `digest` are told, and who
-    unpacks it gets it as it is.
+    Empty directories are omitted. With `single`, only one file may match; the response has its `name` and `digest`, and
+    a download yields the file itself. Raise UserError on failure.
     """
     try:
         search = FilePatterns(patterns, os.getcwd(), os.environ["HOME"])
     except BadFilePattern as error:
         raise UserError(str(error)) from None
-    files = [found.path for found in search.find(hidden=hidden) if not found.is_folder and _ends(found.path)]
+    files = [match.path for match in search.find(hidden=hidden) if not match.is_folder and _ends(match.path)]
     if not files:
         return {"files": 0}
     if single and len(files) > 1:
@@ -41,8 +41,8 @@ def pack(patterns: str, out: str, hidden: bool, level: int, single: bool) -> dic
         )
     say(f"With the provided path, there will be {len(files)} file{'s' * (len(files) > 1)} uploaded")
     root = _root(search.search_paths, files)
-    way = zipfile.ZIP_DEFLATED if level and not single else zipfile.ZIP_STORED
-    with whole_file(out), zipfile.ZipFile(out, "x", way, compresslevel=level) as archive:
+    method = zipfile.ZIP_DEFLATED if level and not single else zipfile.ZIP_STORED
+    with whole_file(out), zipfile.ZipFile(out, "x", method, compresslevel=level) as archive:
         if single:
             archive.comment = AS_IS
         for file in files:
@@ -53,12 +53,12 @@ def pack(patterns: str, out: str, hidden: bool, level: int, single: bool) -> dic
 
 
 def _ends(path: str) -> bool:
-    """Does it end? Pipes and devices would be read for ever. A broken link is told when it is read."""
+    """Return False for pipes and devices, which could be read forever. A broken symlink fails when it is read."""
     return os.path.isfile(path) or not os.path.exists(path)
 
 
 def _root(search_paths: Sequence[str], files: Sequence[str]) -> str:
-    """The part that is cut off the paths: the least common ancestor of the searched ones."""
+    """Return the prefix to strip from the file paths: the least common ancestor of the search paths."""
     if len(search_paths) > 1:
         root = os.path.commonpath(search_paths)
         say(f"The least common ancestor is {root}. This will be the root directory of the artifact")
@@ -72,7 +72,7 @@ def _name_in(root: str, file: str) -> str:
         if character in name:
             raise UserError(
                 f"The path for one of the files in artifact is not valid: {name!r}. It contains {character!r}; "
-                f"not allowed are {' '.join(map(ascii, FORBIDDEN))}"
+                f"the following characters are not allowed: {' '.join(map(ascii, FORBIDDEN))}"
             )
     return name
 
@@ -80,8 +80,8 @@ def _name_in(root: str, file: str) -> str:
 def _add(archive: zipfile.ZipFile, file: str, name: str) -> None:
     with Path(file).open("rb") as source:
         status = os.fstat(source.fileno())
-        written = max(time.gmtime(status.st_mtime)[:6], (1980, 1, 1, 0, 0, 0))  # the first moment of a zip file
-        info = zipfile.ZipInfo(name, written)
+        modified_at = max(time.gmtime(status.st_mtime)[:6], (1980, 1, 1, 0, 0, 0))  # the earliest zip timestamp
+        info = zipfile.ZipInfo(name, modified_at)
         info.external_attr = _FILE_MODE << 16
         info.compress_type = archive.compression
         info.file_size = status.st_size
@@ -89,22 +89,22 @@ def _add(archive: zipfile.ZipFile, file: str, name: str) -> None:
             shutil.copyfileobj(source, out, _CHUNK_BYTES)
 
 
-def unpack(archive: str, folder: str, name: str, unpack: bool) -> dict[str, int]:
-    """Puts the files of `archive` into `folder`, over those that are there, and tells how many `files` they are.
+def unpack(archive: str, directory: str, name: str, unpack: bool) -> dict[str, int]:
+    """Extract `archive` into `directory`, overwriting existing files, and return the number of `files`.
 
-    Without `unpack` the archive itself becomes the file `name`.zip. Raises UserError for a path that leaves the folder.
+    Without `unpack`, the archive itself is saved as `name`.zip. Raise UserError if a path escapes the directory.
     """
-    dest = Path(folder).absolute()
+    dest = Path(directory).absolute()
     dest.mkdir(parents=True, exist_ok=True)
     if not unpack and not _is_as_it_was(archive):
         shutil.move(archive, dest / f"{name}.zip")
         return {"files": 1}
-    try:  # the links in the folder were made by the job itself
+    try:  # any symlinks in the directory were created by the job itself
         return {"files": unpack_artifact(Path(archive), dest, follow_links=True)}
     finally:
         os.unlink(archive)
 
 
 def _is_as_it_was(archive: str) -> bool:
-    with zipfile.ZipFile(archive) as opened:
-        return opened.comment == AS_IS
+    with zipfile.ZipFile(archive) as zip_file:
+        return zip_file.comment == AS_IS

@@ -1,10 +1,11 @@
-"""`sudo`, `apt-get` and `apt` in steps: on GitHub's machines each step may be root, this machine belongs to its users.
+"""Emulates `sudo`, `apt-get` and `apt` in steps. GitHub's runners give steps root access, but this machine is shared.
 
-Where the job has a layer of its own over the machine, they do what they say; the job of an ordinary user is root there
-in a namespace, which has other users if that user has subordinate ids. Elsewhere `sudo` runs the command as the user
-that the job has, since all that the job has is its own; and `apt-get install` says whether the packages are there.
+If the job has a writable overlay mount of the host, the commands work as usual. An unprivileged job becomes root in a
+user namespace, which has further users if the host user has subordinate IDs. Without an overlay, `sudo` runs the
+command as the job's user, who owns all of the job's files, and `apt-get install` only checks that the packages are
+installed.
 
-It is started by its path, with the standard library alone.
+This script is started by path and may use only the standard library.
 """
 
 import ctypes
@@ -24,23 +25,25 @@ _VALUES = {"--user": "u", "--group": "g", "--chdir": "D", "--host": "h", "--prom
 _APT_WITH_VALUE = ("-o", "-c", "-t", "-a", "--option", "--config-file", "--target-release", "--host-architecture")
 _APT_CHANGES = ("update", "upgrade", "dist-upgrade", "full-upgrade", "autoremove", "autoclean", "clean")
 _AS_GITHUB = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::User=root")
-"""A namespace has no user `_apt` that could fetch the packages."""
+"""Assume yes, as on GitHub, and download as root, because the namespace has no `_apt` user."""
 _CLONE_NEWUSER = 0x10000000
 _ROOT = "/dev/coterie-root"
-"""The namespace that has other users, where there is one: see `coterie.sandbox.processes.users`."""
+"""The user namespace with subordinate IDs, if there is one: see `coterie.sandbox.processes.users`."""
 _AS_ONESELF = ("chown", "chgrp")
-"""Programs that name users which the namespace of root does not have."""
+"""Commands whose arguments may name users that are not mapped in the root namespace."""
 _PROGRAMS = "/usr/bin"
 _NOT_FOR_JOBS = ("/var/lib/man-db/auto-update", "/etc/apt/apt.conf.d/50appstream")
-"""Files by which apt indexes manuals, and what software centres show. Nobody looks at either in a job, and the programs
-for it print errors where files of the machine are not theirs."""
-_WITH_LAYER = "give the job a `container`, or the isolation level `bwrap` (see `coterie doctor`)"
-_WITH_USERS = "give the job a `container`, or its user subordinate ids: `apt install uidmap`, and see subuid(5)"
+"""Files that make apt index man pages and AppStream data.
+
+Jobs need neither, and the indexers print errors about host files that they do not own.
+"""
+_WITH_LAYER = "run the job in a `container`, or use the isolation level `bwrap` (see `coterie doctor`)"
+_WITH_USERS = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
 _LISTING = "${Package}\t${db:Status-Status}\t${Provides}\n"
 
 
 def main() -> None:
-    """Acts as the command that the first argument names."""
+    """Emulate the command that the first argument names."""
     name, arguments = sys.argv[1], sys.argv[2:]
     sys.exit(_sudo(arguments) if name == "sudo" else _apt(name, arguments))
 
@@ -59,7 +62,7 @@ def _sudo(arguments: list[str]) -> int:
     user = options.get("u", "root")
     if user not in ("root", "#0", str(os.geteuid()), _own_name()):
         if os.geteuid() != 0 and not _has_users():
-            return _refuse("sudo", f"a job cannot be the user {user} here; {_WITH_USERS}")
+            return _refuse("sudo", f"jobs cannot run as user {user} on this machine; {_WITH_USERS}")
         _become_root()
         _become(user)
         _replace(command)
@@ -67,8 +70,10 @@ def _sudo(arguments: list[str]) -> int:
         return _apt(command[0], command[1:])
     if not may_change_machine():
         code = _run(command)
-        if code:  # perhaps for this reason, and perhaps the script expects it: it is no annotation
-            print(f"sudo {command[0]}: jobs are not root here; {_WITH_LAYER}", file=sys.stderr)
+        if code:  # the failure may be unrelated or expected, so this is not an annotation
+            print(
+                f"sudo {command[0]}: jobs do not have root privileges on this machine; {_WITH_LAYER}", file=sys.stderr
+            )
         return code
     if command[0] in _AS_ONESELF and subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0:
         return 0
@@ -77,24 +82,24 @@ def _sudo(arguments: list[str]) -> int:
 
 
 def sudo_parts(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
-    """The options of sudo by their letters, and what it is to run."""
+    """Return sudo's options, keyed by their short names, and the command to run."""
     options: dict[str, str] = {}
-    rest = list(arguments)
-    while rest and rest[0].startswith("-") and rest[0] != "-":
-        option = rest.pop(0)
+    remaining = list(arguments)
+    while remaining and remaining[0].startswith("-") and remaining[0] != "-":
+        option = remaining.pop(0)
         if option == "--":
             break
         if option.startswith("--"):
             name, equals, value = option.partition("=")
             if name in _VALUES:
-                options[_VALUES[name]] = value if equals or not rest else rest.pop(0)
+                options[_VALUES[name]] = value if equals or not remaining else remaining.pop(0)
             continue
-        for place, letter in enumerate(option[1:], 2):
+        for value_start, letter in enumerate(option[1:], 2):
             options[letter] = ""
             if letter in _WITH_VALUE:
-                options[letter] = option[place:] or (rest.pop(0) if rest else "")
+                options[letter] = option[value_start:] or (remaining.pop(0) if remaining else "")
                 break
-    return options, rest
+    return options, remaining
 
 
 def _own_name() -> str:
@@ -108,13 +113,13 @@ def _become(user: str) -> None:
     try:
         entry = pwd.getpwuid(int(user[1:])) if user.startswith("#") else pwd.getpwnam(user)
     except KeyError:
-        sys.exit(_refuse("sudo", f"there is no user {user}"))
+        sys.exit(_refuse("sudo", f"unknown user {user}"))
     try:
         os.initgroups(entry.pw_name, entry.pw_gid)
         os.setgid(entry.pw_gid)
         os.setuid(entry.pw_uid)
-    except OSError:  # root of a namespace that has no other user
-        sys.exit(_refuse("sudo", f"a job cannot be the user {user} here; {_WITH_USERS}"))
+    except OSError:  # the namespace maps only root
+        sys.exit(_refuse("sudo", f"jobs cannot run as user {user} on this machine; {_WITH_USERS}"))
     os.environ.update(HOME=entry.pw_dir, USER=entry.pw_name, LOGNAME=entry.pw_name)
 
 
@@ -124,7 +129,7 @@ def _apt(name: str, arguments: list[str]) -> int:
     os.environ.setdefault("DEBIAN_FRONTEND", "noninteractive")
     command = [f"{_PROGRAMS}/{name}", *_AS_GITHUB, *arguments]
     if os.stat(command[0]).st_uid == os.geteuid():
-        _replace(command)  # this is the root whose files they are, and not only called so
+        _replace(command)  # this is the real owner of the system files, not just root in a namespace
     for package in upgraded(_told(f"{_PROGRAMS}/apt-get", "--simulate", *arguments)):
         _take_over(_told("dpkg-query", "--listfiles", package).splitlines())
     _become_root()
@@ -132,31 +137,31 @@ def _apt(name: str, arguments: list[str]) -> int:
         with suppress(OSError):
             os.unlink(file)
     code = _run(command)
-    if code and not _has_users() and _told("dpkg", "--audit"):  # it has packages that are not installed to their end
-        why = "packages that make users of their own, as servers do, cannot be installed here"
-        _refuse(name, f"{why}; have the server as one of the job's `services`, or {_WITH_USERS}")
+    if code and not _has_users() and _told("dpkg", "--audit"):  # some packages are only partially installed
+        reason = "packages that create users, such as servers, cannot be installed on this machine"
+        _refuse(name, f"{reason}; run the server as one of the job's `services`, or {_WITH_USERS}")
     return code
 
 
 def _tell_what_is_here(name: str, arguments: list[str]) -> int:
-    """Succeeds if the machine has the packages that are to be installed."""
-    words = apt_words(arguments)
-    if not words or words[0] not in ("install", *_APT_CHANGES):
+    """Emulate apt without changing the machine. `install` succeeds if the packages are already installed."""
+    operands = apt_words(arguments)
+    if not operands or operands[0] not in ("install", *_APT_CHANGES):
         _replace([f"{_PROGRAMS}/{name}", *arguments])
-    if words[0] != "install":
-        print(f"{name} {words[0]}: left out, since jobs do not change the packages of this machine")
+    if operands[0] != "install":
+        print(f"{name} {operands[0]}: skipped, because jobs cannot change this machine's packages")
         return 0
-    lacking = lacking_packages(words[1:], _installed())
-    if lacking:
-        packages = " ".join(lacking)
-        why = f"this machine lacks {packages}, and jobs cannot install packages here"
-        return _refuse(name, f"{why}; run `sudo apt-get install {packages}` yourself, {_WITH_LAYER}", 100)
-    print(f"{name} install: this machine has {' '.join(words[1:])}")
+    missing = lacking_packages(operands[1:], _installed())
+    if missing:
+        packages = " ".join(missing)
+        reason = f"{packages} not installed, and jobs cannot install packages on this machine"
+        return _refuse(name, f"{reason}; run `sudo apt-get install {packages}` yourself, {_WITH_LAYER}", 100)
+    print(f"{name} install: already installed: {' '.join(operands[1:])}")
     return 0
 
 
 def may_change_machine() -> bool:
-    """Tells whether the machine can be written here: behind walls only in a layer of the job's own."""
+    """Return whether system directories are writable. In a sandbox, this requires a per-job overlay mount."""
     try:
         with tempfile.TemporaryFile(dir="/usr"):
             return True
@@ -165,12 +170,12 @@ def may_change_machine() -> bool:
 
 
 def upgraded(simulation: str) -> list[str]:
-    """The packages that apt would replace or remove, by what it says without doing it."""
+    """Return the packages that apt would replace or remove, according to the output of `--simulate`."""
     return re.findall(r"^(?:Inst|Remv) (\S+) \[", simulation, re.MULTILINE)
 
 
 def _take_over(files: list[str]) -> None:
-    """Makes copies of files that belong to the job's user: dpkg cannot replace those of another one."""
+    """Replace files with copies that the job's user owns, because dpkg cannot replace another user's files."""
     for path in files:
         is_link = os.path.islink(path)
         if (is_link or os.path.isfile(path)) and os.lstat(path).st_uid != os.geteuid():
@@ -183,12 +188,12 @@ def _told(*command: str) -> str:
 
 
 def _has_users() -> bool:
-    """Can a job be other users than its own?"""
+    """Return whether the job can switch to other users."""
     return os.path.exists(_ROOT)
 
 
 def _become_root() -> None:
-    """Takes the name of root, for which package managers look, in a namespace that may have no other user."""
+    """Become UID 0, which package managers check for, in a user namespace that may have no other users."""
     user, group = os.geteuid(), os.getegid()
     if user == 0:
         return
@@ -198,60 +203,62 @@ def _become_root() -> None:
             if libc.setns(namespace.fileno(), _CLONE_NEWUSER) == 0:
                 return
     if libc.unshare(_CLONE_NEWUSER) != 0:
-        return  # the command itself says what it lacks
+        return  # the command will report the missing privileges
     for name, text in (("setgroups", "deny"), ("uid_map", f"0 {user} 1"), ("gid_map", f"0 {group} 1")):
         with open(f"/proc/self/{name}", "w") as file:
             file.write(text)
 
 
 def apt_words(arguments: list[str]) -> list[str]:
-    """The command of apt and the packages, without options."""
-    words: list[str] = []
-    rest = iter(arguments)
-    for each in rest:
-        if each in _APT_WITH_VALUE:
-            next(rest, None)
-        elif not each.startswith("-"):
-            words.append(each)
-    return words
+    """Return the apt subcommand and package names, without options."""
+    operands: list[str] = []
+    remaining = iter(arguments)
+    for argument in remaining:
+        if argument in _APT_WITH_VALUE:
+            next(remaining, None)
+        elif not argument.startswith("-"):
+            operands.append(argument)
+    return operands
 
 
-def lacking_packages(wanted: list[str], installed: set[str]) -> list[str]:
-    """The wanted packages, as apt takes them, that are not installed; files always count as lacking."""
-    return [each for each in wanted if each.partition("=")[0].partition(":")[0].split("/")[0] not in installed]
+def lacking_packages(requested: list[str], installed: set[str]) -> list[str]:
+    """Return the packages in `requested` (in apt syntax) that are not installed. Package files are always included."""
+    return [
+        package for package in requested if package.partition("=")[0].partition(":")[0].split("/")[0] not in installed
+    ]
 
 
 def _installed() -> set[str]:
-    """The packages of this machine, and the names that they provide."""
+    """Return the names of the installed packages and of the virtual packages that they provide."""
     try:
         listing = subprocess.run(("dpkg-query", "-W", "-f", _LISTING), capture_output=True, text=True, check=False)
     except FileNotFoundError:
         return set()
-    found: set[str] = set()
+    names: set[str] = set()
     for line in listing.stdout.splitlines():
         package, status, provides = line.split("\t")
         if status == "installed":
-            found |= {package, *(each.split()[0] for each in provides.split(",") if each.strip())}
-    return found
+            names |= {package, *(provided.split()[0] for provided in provides.split(",") if provided.strip())}
+    return names
 
 
-def _refuse(name: str, why: str, code: int = 1) -> int:
-    """Prints a line that becomes an annotation of the run."""
-    print(f"::error::{name}: {why}", file=sys.stderr, flush=True)
+def _refuse(name: str, reason: str, code: int = 1) -> int:
+    """Print an error annotation and return `code`."""
+    print(f"::error::{name}: {reason}", file=sys.stderr, flush=True)
     return code
 
 
 def _run(command: list[str]) -> int:
     try:
-        ended = subprocess.run(command, check=False).returncode
+        code = subprocess.run(command, check=False).returncode
     except OSError as error:
         print(f"sudo: {command[0]}: {error.strerror}", file=sys.stderr)
         return 127 if isinstance(error, FileNotFoundError) else 126
-    return ended if ended >= 0 else 128 - ended
+    return code if code >= 0 else 128 - code
 
 
 def _replace(command: list[str]) -> NoReturn:
-    """Becomes another program."""
+    """Replace this process with `command`."""
     try:
         os.execvp(command[0], command)
     except OSError as error:

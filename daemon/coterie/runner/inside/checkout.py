@@ -1,4 +1,4 @@
-"""Checks out a repository into the workspace: the submitted one out of its tar file, or another one by its URL.
+"""Checks out a repository into the workspace, either from the submitted tar file or from its URL.
 
 Source: actions/checkout, src/{git-source-provider,ref-helper,git-directory-helper}.ts.
 """
@@ -34,7 +34,7 @@ _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    """The inputs of the action, as far as they concern git. `depth` 0 is all history, of all branches and tags."""
+    """The Git-related inputs of the action. A `depth` of 0 means the full history of all branches and tags."""
 
     ref: str
     depth: int
@@ -52,12 +52,12 @@ class _Wanted:
     ssh_strict: bool
 
 
-def run(folder: str, archive: str, url: str, wanted: dict[str, Any]) -> dict[str, str]:
-    """Checks out into `folder`, and tells the `commit`. Raises UserError.
+def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[str, str]:
+    """Check out into `directory` and return the `commit`. Raise UserError on failure.
 
-    `archive` is the submitted tree, or another repository that this machine has; where it is empty, `url` names one.
+    `archive` holds the submitted tree or a locally mirrored repository. If it is empty, `url` is fetched instead.
     """
-    options, dest = _Wanted(**wanted), Path(folder)
+    options, dest = _Wanted(**inputs), Path(directory)
     if archive:
         return {"commit": _check_out_archive(Path(archive), dest, options)}
     if shutil.which("git") is None:
@@ -65,39 +65,39 @@ def run(folder: str, archive: str, url: str, wanted: dict[str, Any]) -> dict[str
     return {"commit": _check_out_remote(dest, url, options)}
 
 
-def _check_out_archive(archive: Path, dest: Path, wanted: _Wanted) -> str:
-    aside = archive.with_name(f"{archive.name}.git")
-    aside.mkdir()
+def _check_out_archive(archive: Path, dest: Path, options: _Wanted) -> str:
+    staging_dir = archive.with_name(f"{archive.name}.git")
+    staging_dir.mkdir()
     try:
-        facts = _facts(archive, aside)
+        facts = _facts(archive, staging_dir)
         if facts is not None and facts.commit:
-            return _check_out_submitted(archive, dest, aside / "pack", facts, wanted)
-        _prepare(dest, wanted.clean)
+            return _check_out_submitted(archive, dest, staging_dir / "pack", facts, options)
+        _prepare(dest, options.clean)
         if facts is not None:
-            say("The repository has no commit yet where it was submitted: all its files are new.")
-            _init(dest, "", facts.origin, wanted).run("symbolic-ref", "HEAD", facts.ref)
+            say("The submitted repository has no commits yet, so all of its files are untracked.")
+            _init(dest, "", facts.origin, options).run("symbolic-ref", "HEAD", facts.ref)
         say(f"Unpacked {unpack_source(archive, dest)} files into {dest}")
         return ""
     except BadMessage as error:
         raise UserError(str(error)) from None
     finally:
-        shutil.rmtree(aside)
+        shutil.rmtree(staging_dir)
         archive.unlink()
 
 
-def _facts(archive: Path, aside: Path) -> HistoryFacts | None:
-    unpack_history(archive, aside)
-    if not (aside / "facts").exists():
-        say("The source was no git repository where it was submitted, so it is none here.")
+def _facts(archive: Path, staging_dir: Path) -> HistoryFacts | None:
+    unpack_history(archive, staging_dir)
+    if not (staging_dir / "facts").exists():
+        say("The submitted source is not a Git repository, so the workspace has no Git history.")
         return None
     if shutil.which("git") is None:
-        say("##[warning]git is not installed, so the workspace has the files alone")
+        say("##[warning]git is not installed, so the workspace has no Git history")
         return None
-    return read_facts((aside / "facts").read_bytes())
+    return read_facts((staging_dir / "facts").read_bytes())
 
 
 def _prepare(dest: Path, clean: bool) -> None:
-    """An empty folder; without `clean` only the repository in it makes way, and files that are overwritten."""
+    """Create or empty `dest`. Without `clean`, remove only its `.git`; other files are overwritten later."""
     if dest.is_symlink() or dest.is_file():
         dest.unlink()
     dest.mkdir(parents=True, exist_ok=True)
@@ -111,99 +111,101 @@ def _prepare(dest: Path, clean: bool) -> None:
             path.unlink()
 
 
-def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, wanted: _Wanted) -> str:
-    if wanted.depth != 1 and facts.commit in facts.shallow:
-        say("##[warning]Only the newest commit came with the run: its workflow file does not say `fetch-depth`")
-    _prepare(dest, wanted.clean)
-    git = _init(dest, facts.commit, facts.origin, wanted)
+def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _Wanted) -> str:
+    if options.depth != 1 and facts.commit in facts.shallow:
+        say("##[warning]Only the latest commit was submitted, because the workflow file does not set `fetch-depth`")
+    _prepare(dest, options.clean)
+    git = _init(dest, facts.commit, facts.origin, options)
     take_pack(git, pack, facts.shallow)
-    ref, commit = _target(git, facts, wanted.ref)
+    ref, commit = _target(git, facts, options.ref)
     refs = {name.removeprefix(OURS): id_ for name, id_ in facts.refs.items() if name.startswith(OURS)}
-    depth = max(wanted.depth, depth_at_remote(git, commit, refs)) if wanted.depth else 0
-    take_refs(git, commit, fetched(facts.refs, ref, commit, wanted.depth, wanted.tags), facts.shallow, depth)
+    depth = max(options.depth, depth_at_remote(git, commit, refs)) if options.depth else 0
+    take_refs(git, commit, fetched(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth)
     if REMOTE in refs and not facts.origin:
         make_origin(git, facts.refs)
     if commit != facts.commit:
-        _switch(git, ref, commit, wanted)
-        return _finish(git, wanted)
+        _switch(git, ref, commit, options)
+        return _finish(git, options)
     _point_head(git, ref, commit)
     if FILES in refs:
         write_files(git, refs[FILES])
-        missing = place_modules(git, refs, facts.shallow, wanted.depth, wanted.submodules)
-        if missing and wanted.submodules:
-            update_modules(git, missing, wanted.depth, wanted.submodules)
-        if wanted.lfs:
-            large = {*git.run("ls-files", "-z", LARGE_FILES).split("\0")}
-            unpack_source(archive, dest, only=large)
-    else:  # submitted by a release before 2027, with the files beside what git knows of them
+        missing = place_modules(git, refs, facts.shallow, options.depth, options.submodules)
+        if missing and options.submodules:
+            update_modules(git, missing, options.depth, options.submodules)
+        if options.lfs:
+            lfs_files = {*git.run("ls-files", "-z", LARGE_FILES).split("\0")}
+            unpack_source(archive, dest, only=lfs_files)
+    else:  # releases before 2027 submitted the files separately from the Git objects
         unpack_source(archive, dest)
         git.run("reset", "--quiet")
-        _empty_submodules(git, wanted)
-    if wanted.sparse:
-        _make_sparse(git, wanted)
-    return _finish(git, wanted)
+        _empty_submodules(git, options)
+    if options.sparse:
+        _make_sparse(git, options)
+    return _finish(git, options)
 
 
-def _target(git: Git, facts: HistoryFacts, wanted: str) -> tuple[str, str]:
-    """The full name of the ref, empty for a commit alone, and the commit."""
-    if not wanted:
+def _target(git: Git, facts: HistoryFacts, requested: str) -> tuple[str, str]:
+    """Return the full ref name (empty for a bare commit) and the commit to check out."""
+    if not requested:
         return facts.ref, facts.commit
-    if _COMMIT.fullmatch(wanted):
-        if not git.ask("rev-parse", "--verify", "--quiet", f"{wanted}^{{commit}}"):
-            raise UserError(f"The commit {wanted} did not come with the run")
-        return "", wanted.lower()
-    names = [wanted] if wanted.startswith("refs/") else [f"refs/heads/{wanted}", f"refs/tags/{wanted}"]
+    if _COMMIT.fullmatch(requested):
+        if not git.ask("rev-parse", "--verify", "--quiet", f"{requested}^{{commit}}"):
+            raise UserError(f"commit {requested} was not submitted with the run")
+        return "", requested.lower()
+    names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
     for name in names:
         if name == facts.ref:
             return name, facts.commit
         if name in facts.refs:
             return name, git.run("rev-parse", f"{facts.refs[name]}^{{commit}}").strip()
-    raise UserError(f"A branch or tag with the name '{wanted}' could not be found")
+    raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
-def _init(dest: Path, commit: str, origin: str, wanted: _Wanted) -> Git:
+def _init(dest: Path, commit: str, origin: str, options: _Wanted) -> Git:
     git = Git(dest)
-    if wanted.safe:
+    if options.safe:
         git.run("config", "--global", "--add", "safe.directory", str(dest))
     init(git, commit)
     if origin:
-        git.run("remote", "add", "origin", ssh_url(origin, wanted.ssh_user))
-        use_key(git, wanted.ssh_hosts, wanted.ssh_strict, wanted.persist)
+        git.run("remote", "add", "origin", ssh_url(origin, options.ssh_user))
+        use_key(git, options.ssh_hosts, options.ssh_strict, options.persist)
         use_token(git, origin)
-        if os.path.isabs(origin) and wanted.persist and not _can_change(origin):
-            say(f"Steps cannot push to origin, {origin}: they only read this machine, unless run with --isolation host")
+        if os.path.isabs(origin) and options.persist and not _can_change(origin):
+            say(f"Steps cannot push to origin ({origin}): the host is read-only unless you use --isolation host")
     return git
 
 
-def _can_change(folder: str) -> bool:
+def _can_change(directory: str) -> bool:
     try:
-        with TemporaryFile(dir=folder):
+        with TemporaryFile(dir=directory):
             return True
     except OSError:
         return False
 
 
-def _fetch(git: Git, ref: str, commit: str, wanted: _Wanted) -> None:
-    """Fetches as the action does: all branches and tags, or one commit and what lies `depth` behind it."""
-    specs = ["+refs/tags/*:refs/tags/*"] if wanted.tags or not wanted.depth else []
-    if not wanted.depth:
+def _fetch(git: Git, ref: str, commit: str, options: _Wanted) -> None:
+    """Fetch as actions/checkout does: all branches and tags, or one commit with `depth` commits of history."""
+    specs = ["+refs/tags/*:refs/tags/*"] if options.tags or not options.depth else []
+    if not options.depth:
         specs.append("+refs/heads/*:refs/remotes/origin/*")
     if ref.startswith("refs/heads/"):
-        specs += [f"+{commit}:{remote_ref(ref)}"] if wanted.depth else []
-    elif ref.startswith("refs/tags/") and wanted.depth and not wanted.tags:
+        specs += [f"+{commit}:{remote_ref(ref)}"] if options.depth else []
+    elif ref.startswith("refs/tags/") and options.depth and not options.tags:
         specs.append(f"+{ref}:{ref}")
     elif ref.startswith("refs/pull/"):
         specs.append(f"+{commit}:{remote_ref(ref)}")
     elif not ref:
         specs.append(commit)
-    less = [f"--depth={wanted.depth}"] if wanted.depth else []
-    less += [f"--filter={wanted.filter}"] if wanted.filter else []
-    git.run("fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *less, "origin", *specs)
+    limit_options = [f"--depth={options.depth}"] if options.depth else []
+    limit_options += [f"--filter={options.filter}"] if options.filter else []
+    git.run(
+        "fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *limit_options, "origin", *specs
+    )
     (git.folder / ".git" / "FETCH_HEAD").unlink(missing_ok=True)
 
 
 def _point_head(git: Git, ref: str, commit: str) -> None:
-    """HEAD is on the branch, which follows that of the remote; or, for all but branches, on the commit itself."""
+    """Point HEAD at the branch and make it track the remote. For other refs, detach HEAD at the commit."""
     if not ref.startswith("refs/heads/"):
         git.run("update-ref", "--no-deref", "HEAD", commit)
         return
@@ -215,63 +217,63 @@ def _point_head(git: Git, ref: str, commit: str) -> None:
         git.run("config", f"branch.{branch}.merge", ref)
 
 
-def _switch(git: Git, ref: str, commit: str, wanted: _Wanted) -> None:
-    """Writes the files of another commit."""
-    if wanted.lfs:
+def _switch(git: Git, ref: str, commit: str, options: _Wanted) -> None:
+    """Check out the files of `commit`."""
+    if options.lfs:
         git.run("lfs", "install", "--local")
     _point_head(git, ref, commit)
-    if wanted.sparse:
-        _make_sparse(git, wanted)
+    if options.sparse:
+        _make_sparse(git, options)
     git.run("reset", "--quiet", "--hard")
-    if wanted.submodules:
-        update_modules(git, (), wanted.depth, wanted.submodules)
+    if options.submodules:
+        update_modules(git, (), options.depth, options.submodules)
 
 
-def _make_sparse(git: Git, wanted: _Wanted) -> None:
-    git.run("sparse-checkout", "set", "--cone" if wanted.cone else "--no-cone", *wanted.sparse)
+def _make_sparse(git: Git, options: _Wanted) -> None:
+    git.run("sparse-checkout", "set", "--cone" if options.cone else "--no-cone", *options.sparse)
 
 
-def _empty_submodules(git: Git, wanted: _Wanted) -> None:
-    """The tree came with the files of submodules; who did not ask for them finds empty folders."""
-    if wanted.submodules:
+def _empty_submodules(git: Git, options: _Wanted) -> None:
+    """Empty the submodule directories of the submitted tree unless submodules were requested."""
+    if options.submodules:
         return
     for entry in git.run("ls-files", "--stage", "-z").split("\0"):
         if entry.startswith("160000 "):
-            folder = git.folder / entry.partition("\t")[2]
-            shutil.rmtree(folder, ignore_errors=True)
-            folder.mkdir(parents=True)
+            directory = git.folder / entry.partition("\t")[2]
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(parents=True)
 
 
-def _check_out_remote(dest: Path, url: str, wanted: _Wanted) -> str:
-    _prepare(dest, wanted.clean)
-    git = _init(dest, "", url, wanted)
-    ref, commit = _ask_remote(git, wanted.ref)
-    _fetch(git, ref, commit, wanted)
-    _switch(git, ref, commit, wanted)
-    return _finish(git, wanted)
+def _check_out_remote(dest: Path, url: str, options: _Wanted) -> str:
+    _prepare(dest, options.clean)
+    git = _init(dest, "", url, options)
+    ref, commit = _ask_remote(git, options.ref)
+    _fetch(git, ref, commit, options)
+    _switch(git, ref, commit, options)
+    return _finish(git, options)
 
 
-def _ask_remote(git: Git, wanted: str) -> tuple[str, str]:
-    """The full name of the ref at the remote, by default its HEAD, and the commit."""
-    if _COMMIT.fullmatch(wanted):
-        return "", wanted.lower()
-    if not wanted:
+def _ask_remote(git: Git, requested: str) -> tuple[str, str]:
+    """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
+    if _COMMIT.fullmatch(requested):
+        return "", requested.lower()
+    if not requested:
         lines = git.run("ls-remote", "--symref", "origin", "HEAD").splitlines()
-        wanted = next((line.split()[1] for line in lines if line.startswith("ref:")), "")
-    names = [wanted] if wanted.startswith("refs/") else [f"refs/heads/{wanted}", f"refs/tags/{wanted}"]
-    listed = git.run("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).splitlines()
-    commits = {name: id_ for id_, name in (line.split("\t", 1) for line in listed)}
+        requested = next((line.split()[1] for line in lines if line.startswith("ref:")), "")
+    names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
+    ref_lines = git.run("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).splitlines()
+    commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines)}
     for name in names:
         if name in commits:
             return name, commits.get(f"{name}^{{}}", commits[name])
-    raise UserError(f"A branch or tag with the name '{wanted}' could not be found")
+    raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
-def _finish(git: Git, wanted: _Wanted) -> str:
+def _finish(git: Git, options: _Wanted) -> str:
     url = git.ask("config", "--get", "remote.origin.url")
-    if url and not wanted.persist:
+    if url and not options.persist:
         forget_token(git, url)
-    if wanted.lfs:
+    if options.lfs:
         _fetch_large_files(git)
     commit = git.run("rev-parse", "HEAD").strip()
     say(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
@@ -279,7 +281,7 @@ def _finish(git: Git, wanted: _Wanted) -> str:
 
 
 def _fetch_large_files(git: Git) -> None:
-    """Gets what the tree has only pointers to."""
+    """Download the Git LFS files for which the tree has only pointers."""
     git.run("lfs", "install", "--local")
-    if any(" - " in line for line in git.run("lfs", "ls-files").splitlines()):  # a star says that the content is there
+    if any(" - " in line for line in git.run("lfs", "ls-files").splitlines()):  # `-` marks a pointer, `*` the content
         git.run("lfs", "pull")

@@ -1,4 +1,4 @@
-"""Runs `git` with the configuration of the job and the credentials of a checkout, and no questions asked.
+"""Runs `git` non-interactively, with the job's configuration and the credentials of a checkout.
 
 Source: actions/checkout, src/{git-auth-helper,url-helper}.ts; docs.github.com, "GitHub's SSH key fingerprints".
 """
@@ -20,22 +20,22 @@ _QUIET = {"GIT_TERMINAL_PROMPT": "0", "GCM_INTERACTIVE": "Never", "GIT_ASKPASS":
 
 @dataclass(frozen=True, slots=True)
 class Git:
-    """Git in a folder."""
+    """Runs Git commands in a directory."""
 
     folder: Path
 
     def run(self, *arguments: str, stdin: str = "") -> str:
-        """Runs git and returns its output. Raises UserError with git's complaint."""
+        """Run git and return its output. Raise UserError with git's error message on failure."""
         command = ["git", "-C", str(self.folder), *arguments]
         env = {**os.environ, **_QUIET}
-        done = subprocess.run(command, input=os.fsencode(stdin), capture_output=True, env=env, check=False)
-        if done.returncode != 0:
-            told = os.fsdecode(done.stderr).strip() or f"exit code {done.returncode}"
-            raise UserError(f"git {arguments[0]} failed: {told}")
-        return os.fsdecode(done.stdout)
+        process = subprocess.run(command, input=os.fsencode(stdin), capture_output=True, env=env, check=False)
+        if process.returncode != 0:
+            message = os.fsdecode(process.stderr).strip() or f"exit code {process.returncode}"
+            raise UserError(f"git {arguments[0]} failed: {message}")
+        return os.fsdecode(process.stdout)
 
     def ask(self, *arguments: str) -> str:
-        """The first line of what git prints; empty where it has no answer."""
+        """Return the first line of git's output, or "" if the command fails."""
         try:
             return self.run(*arguments).partition("\n")[0]
         except UserError:
@@ -49,7 +49,7 @@ GITHUB: Final = "github.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6
 
 
 def ssh_url(url: str, user: str) -> str:
-    """The address of a repository by SSH, if there is a key for it."""
+    """Return the repository's SSH URL if an SSH key was supplied, otherwise `url`."""
     parts = urlsplit(url)
     if not os.environ.get(KEY_VARIABLE) or parts.scheme not in ("http", "https"):
         return url
@@ -57,26 +57,29 @@ def ssh_url(url: str, user: str) -> str:
 
 
 def use_key(git: Git, hosts: str, strict: bool, persist: bool) -> None:
-    """Has git use the key, if there is one; with `persist` in later steps too. `hosts` are lines of known hosts."""
+    """Configure git to use the SSH key, if any, and with `persist` also in later steps.
+
+    `hosts` holds additional known_hosts lines.
+    """
     key = os.environ.pop(KEY_VARIABLE, "")
     if not key:
         return
-    place = Path(os.environ["RUNNER_TEMP"]) / uuid4().hex
-    with open(os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+    key_file = Path(os.environ["RUNNER_TEMP"]) / uuid4().hex
+    with open(os.open(key_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
         file.write(key.strip() + "\n")
-    known = place.with_name(f"{place.name}_known_hosts")
-    known.write_text(f"{hosts}\n{GITHUB}\n")
+    hosts_file = key_file.with_name(f"{key_file.name}_known_hosts")
+    hosts_file.write_text(f"{hosts}\n{GITHUB}\n")
     checks = ("-o", "StrictHostKeyChecking=yes", "-o", "CheckHostIP=no") if strict else ()
-    command = shlex.join(("ssh", "-i", str(place), *checks, "-o", f"UserKnownHostsFile={known}"))
+    command = shlex.join(("ssh", "-i", str(key_file), *checks, "-o", f"UserKnownHostsFile={hosts_file}"))
     os.environ["GIT_SSH_COMMAND"] = command
     if persist:
         git.run("config", "core.sshCommand", command)
 
 
 def use_token(git: Git, url: str) -> None:
-    """The token is sent to the repository's own server, and to no other.
+    """Configure git to send the token only to the repository's server.
 
-    Git gets a placeholder, and the file the token: every user of the machine can see command lines.
+    Command lines are visible to all users, so git receives a placeholder that is then replaced in the config file.
     """
     token, parts = os.environ.get(TOKEN_VARIABLE, ""), urlsplit(url)
     if token and parts.scheme in ("https", "http"):
@@ -87,7 +90,7 @@ def use_token(git: Git, url: str) -> None:
 
 
 def forget_token(git: Git, url: str) -> None:
-    """Takes the token out of the repository's configuration, where later steps would find it."""
+    """Remove the token from the repository's configuration, so that later steps cannot read it."""
     git.ask("config", "--unset-all", _header_key(url))
 
 

@@ -1,6 +1,6 @@
-"""Finds and runs programs of the machine for the setup actions, Pythons above all, and compares their versions.
+"""Finds and runs local programs, mainly Python interpreters, for the setup actions, and matches version ranges.
 
-Ranges are `3.11`, `20.x`, `>=3.9 <3.13`, `3.8 - 3.10`. Source: github.com/npm/node-semver, "Ranges".
+Example ranges: `3.11`, `20.x`, `>=3.9 <3.13`, `3.8 - 3.10`. Source: github.com/npm/node-semver, "Ranges".
 """
 
 import glob
@@ -19,35 +19,37 @@ ASK_S_MAX: Final = 20.0
 WORK_S_MAX: Final = 300.0
 
 
-def folders_of_programs(elsewhere: Iterable[str], home: str) -> list[str]:
-    """The folders of the search path, then those that the globs of `elsewhere` find.
+def folders_of_programs(extra_globs: Iterable[str], home: str) -> list[str]:
+    """Return the directories in PATH, followed by those that match `extra_globs`.
 
-    A version manager that its variable puts elsewhere is searched there, in the place of its folder below `home`.
+    If an environment variable relocates a version manager, that location replaces its default under `home`.
     """
-    folders = os.environ.get("PATH", "").split(":")
-    places = {f"{{home}}/{each.root}/": f"{glob.escape(place)}/" for each, place in found_toolchains((home,))}
-    for pattern in elsewhere:
-        for usual, place in {**places, "{home}": glob.escape(home)}.items():
-            pattern = pattern.replace(usual, place, 1)
-        folders += sorted(glob.glob(pattern))
-    return [folder for folder in folders if folder]
+    directories = os.environ.get("PATH", "").split(":")
+    relocations = {
+        f"{{home}}/{toolchain.root}/": f"{glob.escape(location)}/" for toolchain, location in found_toolchains((home,))
+    }
+    for pattern in extra_globs:
+        for default_location, location in {**relocations, "{home}": glob.escape(home)}.items():
+            pattern = pattern.replace(default_location, location, 1)
+        directories += sorted(glob.glob(pattern))
+    return [directory for directory in directories if directory]
 
 
 def answer_of(*command: str) -> str:
-    """Runs a program and returns its output on both channels; empty if it fails: a wrapper that finds nothing, say."""
+    """Return a program's stdout and stderr, or "" if it fails, as a shim without an installed version does."""
     try:
-        told = subprocess.run(command, capture_output=True, text=True, timeout=ASK_S_MAX, check=False)
+        process = subprocess.run(command, capture_output=True, text=True, timeout=ASK_S_MAX, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return told.stdout + told.stderr if told.returncode == 0 else ""
+    return process.stdout + process.stderr if process.returncode == 0 else ""
 
 
 def run_program(*command: str, env: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Lets a program work, and waits for its end. Raises UserError where it takes too long."""
+    """Run a program to completion. Raise UserError if it times out."""
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=WORK_S_MAX, check=False, env=env)
     except subprocess.TimeoutExpired:
-        raise UserError(f"{os.path.basename(command[0])} did not end within {WORK_S_MAX:.0f} s") from None
+        raise UserError(f"{os.path.basename(command[0])} timed out after {WORK_S_MAX:.0f} s") from None
 
 
 Version = tuple[int, ...]
@@ -68,20 +70,20 @@ _TESTS: Final[dict[str, Callable[[Version, Version], bool]]] = {
 
 
 def in_range(version: Version, range_: str) -> bool:
-    """Does the version lie in the range? Raises ValueError for what is no range."""
-    return any(_in_all(version, each) for each in range_.split("||"))
+    """Return whether `version` satisfies the range. Raise ValueError if the range is invalid."""
+    return any(_in_all(version, alternative) for alternative in range_.split("||"))
 
 
 def _in_all(version: Version, range_: str) -> bool:
     parts = _HYPHEN.sub(r">=\1 <=\2", range_.strip())
-    found = list(_PART.finditer(parts))
-    if _PART.sub("", parts).strip(" ,") or not found:
+    constraints = list(_PART.finditer(parts))
+    if _PART.sub("", parts).strip(" ,") or not constraints:
         raise ValueError(range_)
-    return all(_TESTS[part[1]](version, _bound(part[2])) for part in found)
+    return all(_TESTS[part[1]](version, _bound(part[2])) for part in constraints)
 
 
 def _bound(text: str) -> Version:
-    """The numbers up to the first that may be any."""
+    """Return the version components before the first wildcard."""
     numbers: list[int] = []
     for part in text.split("."):
         if not part.isdigit():
@@ -104,38 +106,39 @@ _ELSEWHERE: Final = (
 
 
 def pythons_here(home: str) -> dict[Version, list[str]]:
-    """The interpreters by the version in their names; those of the search path come first.
+    """Return the interpreters by the version in their file names, with those in PATH first.
 
-    Shims of version managers are none: they choose by the folder that they are called in.
+    Version manager shims are skipped, because their target depends on the working directory.
     """
-    found: dict[Version, list[str]] = {}
-    for folder in folders_of_programs(_ELSEWHERE, home):
-        if os.path.basename(folder) == "shims" or not os.path.isdir(folder):
+    interpreters: dict[Version, list[str]] = {}
+    for directory in folders_of_programs(_ELSEWHERE, home):
+        if os.path.basename(directory) == "shims" or not os.path.isdir(directory):
             continue
-        for name in os.listdir(folder):
+        for name in os.listdir(directory):
             program = _PROGRAM.fullmatch(name)
-            path = os.path.realpath(os.path.join(folder, name))
+            path = os.path.realpath(os.path.join(directory, name))
             if program is None or not os.access(path, os.X_OK):
                 continue
-            same = found.setdefault((3, int(program[1])), [])
-            if path not in same:
-                same.append(path)
-    return found
+            same_version = interpreters.setdefault((3, int(program[1])), [])
+            if path not in same_version:
+                same_version.append(path)
+    return interpreters
 
 
 _LIKE_AN_INSTALLATION: Final = """
 import site
 import sys
 
-site.PREFIXES.clear()  # it leaves out the packages of the machine, but not those of the user
+site.PREFIXES.clear()  # exclude system site-packages, but not user site-packages
 with open("/proc/self/cmdline", "rb") as file:
     if b"get_interpreter_info" in file.read():
         sys.real_prefix = sys.base_prefix = sys.prefix
 """
-"""Python runs it when it has found the environment's own packages.
+"""Code that Python runs after adding the environment's site-packages.
 
-uv passes over environments when it looks for the Python of `uv pip install --system`, `uv venv` and `uv run`. So when
-uv asks, this one says that it is none; `real_prefix` keeps Debian's Pythons from naming other folders for packages.
+uv skips virtual environments when it looks for the Python for `uv pip install --system`, `uv venv` and `uv run`. When
+uv queries the interpreter, this hook makes it appear to be a system installation. `real_prefix` stops Debian's Python
+from reporting different package directories.
 """
 _UNPACK_PIP: Final = """
 import glob, os, sys, sysconfig, zipfile
@@ -158,27 +161,27 @@ for name in ("pip", "pip3", "pip%d.%d" % sys.version_info[:2]):
 """
 
 
-def make_environment(python: str, folder: Path) -> bool:
-    """Makes an environment in `folder` whose pip is as new as Coterie's own. Raises UserError.
+def make_environment(python: str, directory: Path) -> bool:
+    """Create a virtual environment in `directory` with Coterie's version of pip. Raise UserError on failure.
 
-    False where that does not run with this Python any more: then pip is the one that the Python brings. It is unpacked,
-    and not installed as `venv` does it, which compiles all of it. `pip install --user` works there, as on GitHub, where
-    `setup-python` gives no environment but the Python itself.
+    Return False if that pip does not support this Python, in which case the interpreter's bundled pip is used. Pip is
+    unpacked rather than installed by `venv`, which would byte-compile all of it. `pip install --user` works in the
+    environment, as it does on GitHub, where `setup-python` provides a full installation.
     """
-    _run(python, "-m", "venv", "--system-site-packages", "--without-pip", str(folder))
-    packages = next(folder.glob("lib/python3*/site-packages"))
+    _run(python, "-m", "venv", "--system-site-packages", "--without-pip", str(directory))
+    packages = next(directory.glob("lib/python3*/site-packages"))
     (packages / "_like_an_installation.py").write_text(_LIKE_AN_INSTALLATION)
     (packages / "_like_an_installation.pth").write_text("import _like_an_installation\n")
     has_new_pip = _copy_own_pip(packages)
-    own = str(folder / "bin" / "python")
-    if run_program(own, "-c", _UNPACK_PIP).returncode != 0:
-        _run(own, "-m", "ensurepip", "--default-pip")
+    venv_python = str(directory / "bin" / "python")
+    if run_program(venv_python, "-c", _UNPACK_PIP).returncode != 0:
+        _run(venv_python, "-m", "ensurepip", "--default-pip")
     return has_new_pip
 
 
 def _copy_own_pip(packages: Path) -> bool:
-    """Copies Coterie's own pip into an environment, if it runs with the Python there."""
-    from importlib.metadata import PackageNotFoundError, distribution  # what most jobs do without
+    """Copy Coterie's pip into an environment if it supports that Python. Return whether it was copied."""
+    from importlib.metadata import PackageNotFoundError, distribution  # lazy: most jobs do not need it
 
     try:
         pip = distribution("pip")
@@ -193,6 +196,8 @@ def _copy_own_pip(packages: Path) -> bool:
 
 
 def _run(*command: str) -> None:
-    done = run_program(*command)
-    if done.returncode != 0:
-        raise UserError(f"{command[0]} makes no environment: {(done.stdout + done.stderr).strip()}")
+    process = run_program(*command)
+    if process.returncode != 0:
+        raise UserError(
+            f"{command[0]} failed to create a virtual environment: {(process.stdout + process.stderr).strip()}"
+        )

@@ -1,4 +1,4 @@
-"""Finds a Python or a uv of this machine, or fetches one, and makes environments of the job."""
+"""Finds or downloads Python and uv, and creates per-job virtual environments."""
 
 import os
 import re
@@ -19,73 +19,81 @@ FETCHED: Final = "fetched-pythons"
 def set_up_python(
     ranges: list[str], home: str, tools: str, pip: str, packages: str, may_fetch: bool = True
 ) -> dict[str, object]:
-    """An environment for the newest Python in each range, the last one first in the search path.
+    """Create an environment for the newest Python in each range. The last one comes first in PATH.
 
-    The last one gets that version of `pip`, and these `packages`, which are arguments of `pip install`. The answer is
-    empty where a Python has to be fetched, and may not.
+    The last environment gets the requested `pip` version and `packages`, which are arguments for `pip install`. Return
+    an empty response if a download is needed and `may_fetch` is false.
     """
     programs = pythons_here(home)
-    found = [_newest(programs, range_) for range_ in ranges]
-    if None in found and not may_fetch:
+    local_matches = [_newest(programs, range_) for range_ in ranges]
+    if None in local_matches and not may_fetch:
         return {}
-    made: list[tuple[str, str]] = []
-    for range_, here in zip(ranges, found, strict=True):
-        version, python = here or _fetched(programs, range_, Path(tools))
+    environments: list[tuple[str, str]] = []
+    for range_, local_match in zip(ranges, local_matches, strict=True):
+        version, python = local_match or _fetched(programs, range_, Path(tools))
         name = ".".join(map(str, version))
-        folder = Path(tools, "Python", name, "x64")
-        if not folder.exists() and not make_environment(python, folder) and not pip:
-            _renew_pip(folder)
-        say(f"Python {name} from {python}, in an environment of this job: {folder}")
-        made.append((name, str(folder)))
-    for wanted in ([f"pip=={pip}"] if pip else [], shlex.split(packages)):
-        _install(Path(made[-1][1]), wanted)
-    return {"version": made[-1][0], "folder": made[-1][1], "folders": [folder for _, folder in made]}
+        directory = Path(tools, "Python", name, "x64")
+        if not directory.exists() and not make_environment(python, directory) and not pip:
+            _renew_pip(directory)
+        say(f"Using Python {name} from {python} in the job's virtual environment {directory}")
+        environments.append((name, str(directory)))
+    for requirements in ([f"pip=={pip}"] if pip else [], shlex.split(packages)):
+        _install(Path(environments[-1][1]), requirements)
+    return {
+        "version": environments[-1][0],
+        "folder": environments[-1][1],
+        "folders": [directory for _, directory in environments],
+    }
 
 
 def _renew_pip(environment: Path) -> None:
-    """Fetches the newest pip that the Python runs, as GitHub's have it; offline the old one does."""
+    """Upgrade pip to the latest supported version, as on GitHub's runners. Keep the old one when offline."""
     options = ("--quiet", "--retries", "0", "--timeout", "5", "--disable-pip-version-check")
-    done = run_program(str(environment / "bin" / "pip"), "install", *options, "--upgrade", "pip")
-    if done.returncode != 0:
-        say("Its pip is the one that it brings: the package index gives no newer one")
+    process = run_program(str(environment / "bin" / "pip"), "install", *options, "--upgrade", "pip")
+    if process.returncode != 0:
+        say("Using the interpreter's bundled pip: cannot get a newer version from the package index")
 
 
-def _install(environment: Path, wanted: list[str]) -> None:
-    """Installs packages there. Raises UserError."""
-    if not wanted:
+def _install(environment: Path, requirements: list[str]) -> None:
+    """Install packages into an environment. Raise UserError on failure."""
+    if not requirements:
         return
-    done = run_program(str(environment / "bin" / "pip"), "--disable-pip-version-check", "install", "--upgrade", *wanted)
-    say(done.stdout.strip())
-    if done.returncode != 0:
-        raise UserError(f"pip does not install {' '.join(wanted)}: {done.stderr.strip()}")
+    process = run_program(
+        str(environment / "bin" / "pip"), "--disable-pip-version-check", "install", "--upgrade", *requirements
+    )
+    say(process.stdout.strip())
+    if process.returncode != 0:
+        raise UserError(f"pip failed to install {' '.join(requirements)}: {process.stderr.strip()}")
 
 
 def _newest(programs: dict[Version, list[str]], range_: str) -> tuple[Version, str] | None:
-    """The newest of the programs that fit. Only those of one minor version are asked, if one of them fits."""
+    """Return the newest interpreter in the range. Older minor versions are not queried once one matches."""
     try:
         for minor in sorted(programs, reverse=True):
             versions = {version: path for path in reversed(programs[minor]) if (version := _version(path)) is not None}
-            fitting = [version for version in versions if in_range(version, range_)]
-            if fitting:
-                return max(fitting), versions[max(fitting)]
+            matching = [version for version in versions if in_range(version, range_)]
+            if matching:
+                return max(matching), versions[max(matching)]
     except ValueError:
-        raise UserError(f"python-version {range_!r} is not understood; write for example 3.12, 3.x or >=3.9") from None
+        raise UserError(
+            f"invalid python-version {range_!r}; use a version or range such as 3.12, 3.x or >=3.9"
+        ) from None
     return None
 
 
 def _fetched(programs: dict[Version, list[str]], range_: str, tools: Path) -> tuple[Version, str]:
-    """Fetches a Python that the machine lacks from uv's source. Raises UserError."""
-    here = ", ".join(".".join(map(str, minor)) for minor in sorted(programs)) or "none"
+    """Download a Python that is not installed, using uv. Raise UserError on failure."""
+    installed = ", ".join(".".join(map(str, minor)) for minor in sorted(programs)) or "none"
     try:
         python = fetch_python(range_, tools)
     except UserError as error:
         raise UserError(
-            f"The version '{range_}' was not found on this machine, which has {here}, and {error.message}. "
-            "Install it, or run only what is here with --matrix"
+            f"The version '{range_}' was not found on this machine (installed: {installed}), and {error.message}. "
+            "Install it, or use --matrix to run only the installed versions"
         ) from None
     version = _version(python)
     if version is None:
-        raise UserError(f"The Python that was fetched for '{range_}' does not run here")
+        raise UserError(f"the Python that was downloaded for '{range_}' does not run on this machine")
     return version, python
 
 
@@ -97,30 +105,30 @@ def _version(python: str) -> Version | None:
 
 
 def fetch_python(range_: str, tools: Path) -> str:
-    """The path of the interpreter. Raises UserError."""
+    """Download a Python with uv and return the interpreter's path. Raise UserError on failure."""
     [uv] = set_up_tools("uv", ["x"], str(Path.home()), str(tools))["found"]
-    own = {"UV_PYTHON_INSTALL_DIR": str(tools / FETCHED), "UV_PYTHON_PREFERENCE": "only-managed"}
-    env = {**os.environ, **own, "UV_HTTP_RETRIES": "1"}
-    wanted = range_.removesuffix(".x").removesuffix("-dev")
+    uv_settings = {"UV_PYTHON_INSTALL_DIR": str(tools / FETCHED), "UV_PYTHON_PREFERENCE": "only-managed"}
+    env = {**os.environ, **uv_settings, "UV_HTTP_RETRIES": "1"}
+    requested = range_.removesuffix(".x").removesuffix("-dev")
     for command in ("install", "find"):
-        done = subprocess.run(
-            (f"{uv['folder']}/bin/uv", "--no-progress", "python", command, wanted),
+        process = subprocess.run(
+            (f"{uv['folder']}/bin/uv", "--no-progress", "python", command, requested),
             capture_output=True,
             text=True,
             timeout=FETCH_S_MAX,
             check=False,
             env=env,
         )
-        if done.returncode != 0:
-            said = [line.strip() for line in done.stderr.splitlines() if line.strip()]
-            raise UserError(f"uv cannot fetch it ({said[-1] if said else 'it failed'})")
-    return os.path.realpath(done.stdout.strip())
+        if process.returncode != 0:
+            errors = [line.strip() for line in process.stderr.splitlines() if line.strip()]
+            raise UserError(f"uv cannot download it ({errors[-1] if errors else 'unknown error'})")
+    return os.path.realpath(process.stdout.strip())
 
 
 def set_up_uv(range_: str, home: str, tools: str, venv: str) -> dict[str, str]:
-    """Its `version`, its `folder`, which has it in `bin`, and the folder of links to the `pythons` of this machine.
+    """Set up uv. Return its `version`, its installation directory, and a directory of links to the local `pythons`.
 
-    `venv` is a folder to make an environment in, or empty.
+    If `venv` is not empty, create a virtual environment there.
     """
     links = Path(tools, "pythons")
     links.mkdir(exist_ok=True)
@@ -128,15 +136,15 @@ def set_up_uv(range_: str, home: str, tools: str, venv: str) -> dict[str, str]:
         link = links / f"python{minor[0]}.{minor[1]}"
         if not link.is_symlink():
             link.symlink_to(programs[0])
-    [found] = set_up_tools("uv", [range_], home, tools)["found"]
+    [installation] = set_up_tools("uv", [range_], home, tools)["found"]
     if venv:
-        _make(found["folder"], links, venv)
-    return {**found, "pythons": str(links)}
+        _make(installation["folder"], links, venv)
+    return {**installation, "pythons": str(links)}
 
 
-def _make(folder: str, links: Path, venv: str) -> None:
+def _make(directory: str, links: Path, venv: str) -> None:
     env = {**os.environ, "PATH": f"{links}:{os.environ.get('PATH', '')}"}
-    done = run_program(f"{folder}/bin/uv", "venv", "--clear", venv, env=env)
-    if done.returncode != 0:
-        raise UserError(f"uv makes no environment: {done.stderr.strip()}")
-    say(done.stderr.strip())
+    process = run_program(f"{directory}/bin/uv", "venv", "--clear", venv, env=env)
+    if process.returncode != 0:
+        raise UserError(f"uv failed to create a virtual environment: {process.stderr.strip()}")
+    say(process.stderr.strip())

@@ -1,7 +1,7 @@
-"""Runs the runner program of GitHub, Gitea or Forgejo for one job, in the sandbox of a job of our own.
+"""Runs the GitHub, Gitea or Forgejo runner program for one job, in the sandbox of a Coterie job.
 
-The program writes beside itself, and its folder is shared and read-only here: each runner has a copy of what it needs.
-Source: actions/runner, src/Misc/layoutroot and HostContext.cs.
+The program writes to its installation directory, which is shared and read-only, so each runner copies the files that it
+needs. Source: actions/runner, src/Misc/layoutroot and HostContext.cs.
 """
 
 import os
@@ -14,74 +14,76 @@ from typing import Final
 from coterie_protocols.errors import UserError
 
 SECRET: Final = "COTERIE_RUNNER_SECRET"
-"""The variable with what the runner registers by: a command line can be seen by every user of the machine."""
+"""The variable that holds the runner's registration, because command lines are visible to all users."""
 _OF_OUR_JOB: Final = ("GITHUB_", "RUNNER_", "ACTIONS_", "INPUT_", "STATE_")
 _PROGRAMS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     "gitea": {"gitea-runner": ("daemon",), "act_runner": ("daemon",)},
     "forgejo": {"forgejo-runner": ("one-job", "--wait")},
 }
-"""The programs of the others, and how each is told to run one job: that of Gitea knows it from its registration."""
+"""The other forges' programs and their arguments for running one job. Gitea's registration sets that mode."""
 
 
 def label_of(kind: str) -> str:
-    """The label of machines that have the program for one kind of server. No setting can name it: it has a slash."""
+    """Return the label of machines that have a forge's runner program. Labels in settings cannot contain its slash."""
     return f"coterie/{kind}-runner"
 
 
-def kinds_in(folder: Path | None) -> tuple[str, ...]:
-    """The kinds of servers for which a folder has a program."""
-    if folder is None:
+def kinds_in(directory: Path | None) -> tuple[str, ...]:
+    """Return the kinds of forge for which `directory` has a runner program."""
+    if directory is None:
         return ()
-    others = [kind for kind, names in _PROGRAMS.items() if any(os.access(folder / name, os.X_OK) for name in names)]
-    return (*(["github"] if (folder / "run.sh").is_file() else []), *others)
+    others = [kind for kind, names in _PROGRAMS.items() if any(os.access(directory / name, os.X_OK) for name in names)]
+    return (*(["github"] if (directory / "run.sh").is_file() else []), *others)
 
 
-def labels_in(folder: Path | None) -> tuple[str, ...]:
-    """The labels that a machine offers for the programs in its folder."""
-    return tuple(map(label_of, kinds_in(folder)))
+def labels_in(directory: Path | None) -> tuple[str, ...]:
+    """Return the labels that a machine offers for the runner programs in `directory`."""
+    return tuple(map(label_of, kinds_in(directory)))
 
 
-def run(kind: str, folder: str) -> dict[str, int]:
-    """Runs the program in `folder` until its job is done; returns its exit code. Raises UserError."""
-    place = Path("runner").absolute()
-    place.mkdir()
+def run(kind: str, directory: str) -> dict[str, int]:
+    """Run the program in `directory` until its job finishes, and return its exit code. Raise UserError on failure."""
+    work_dir = Path("runner").absolute()
+    work_dir.mkdir()
     env = {name: value for name, value in os.environ.items() if not name.startswith(_OF_OUR_JOB)}
     secret = env.pop(SECRET)
     if kind == "github":
-        command = _lay_out(Path(folder), place)
+        command = _lay_out(Path(directory), work_dir)
         env |= {"ACTIONS_RUNNER_INPUT_JITCONFIG": secret, "ACTIONS_RUNNER_RETURN_VERSION_DEPRECATED_EXIT_CODE": "1"}
         if os.geteuid() == 0:
             env["RUNNER_ALLOW_RUNASROOT"] = "1"
     else:
-        command = _find(Path(folder), _PROGRAMS[kind])
-        (place / ".runner").write_text(secret)
-    return {"code": _run(command, place, env)}
+        command = _find(Path(directory), _PROGRAMS[kind])
+        (work_dir / ".runner").write_text(secret)
+    return {"code": _run(command, work_dir, env)}
 
 
-def _lay_out(program: Path, place: Path) -> list[str]:
-    """Copies the program, but not what an owner has configured there; what it only reads is linked."""
+def _lay_out(program: Path, work_dir: Path) -> list[str]:
+    """Copy GitHub's runner without its existing configuration, and link the read-only parts. Return its command."""
     if not (program / "run.sh").is_file():
-        raise UserError(f"{program} has no run.sh: unpack GitHub's runner (actions/runner) there")
-    for each in program.iterdir():
-        if each.name == "bin":
-            shutil.copytree(each, place / "bin", symlinks=True)
-        elif each.name == "externals":
-            (place / each.name).symlink_to(each.resolve())
-        elif each.is_file() and not each.name.startswith("."):
-            shutil.copy(each, place)
-    return [str(place / "run.sh")]
+        raise UserError(f"run.sh not found in {program}; extract GitHub's runner (actions/runner) there")
+    for entry in program.iterdir():
+        if entry.name == "bin":
+            shutil.copytree(entry, work_dir / "bin", symlinks=True)
+        elif entry.name == "externals":
+            (work_dir / entry.name).symlink_to(entry.resolve())
+        elif entry.is_file() and not entry.name.startswith("."):
+            shutil.copy(entry, work_dir)
+    return [str(work_dir / "run.sh")]
 
 
-def _find(folder: Path, programs: Mapping[str, tuple[str, ...]]) -> list[str]:
+def _find(directory: Path, programs: Mapping[str, tuple[str, ...]]) -> list[str]:
     for name, arguments in programs.items():
-        if os.access(folder / name, os.X_OK):
-            return [str(folder / name), *arguments]
-    raise UserError(f"{folder} has no program {' or '.join(programs)}")
+        if os.access(directory / name, os.X_OK):
+            return [str(directory / name), *arguments]
+    raise UserError(f"{' or '.join(programs)} not found in {directory}")
 
 
-def _run(command: list[str], place: Path, env: Mapping[str, str]) -> int:
-    """The exit code of the program. An interrupt reaches it too, and it then says goodbye to its server."""
-    with subprocess.Popen(command, cwd=place, env=env, stdin=subprocess.DEVNULL) as process:
+def _run(command: list[str], work_dir: Path, env: Mapping[str, str]) -> int:
+    """Run the program and return its exit code. It also receives SIGINT, so wait for it to disconnect from its
+    server.
+    """
+    with subprocess.Popen(command, cwd=work_dir, env=env, stdin=subprocess.DEVNULL) as process:
         try:
             return process.wait()
         except KeyboardInterrupt:

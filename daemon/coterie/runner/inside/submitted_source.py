@@ -1,5 +1,4 @@
-"""Lays out a submitted repository as a fetch by GitHub's action would: its objects, its refs, its files as they lay
-there, and the repositories in it.
+"""Recreates a submitted repository as actions/checkout would fetch it: objects, refs, working tree and submodules.
 
 Source: actions/checkout, src/{ref-helper,git-command-manager}.ts; gitrepository-layout(5).
 """
@@ -19,29 +18,29 @@ SHA256_CHARS: Final = 64
 _PACK: Final = "pack-submitted"
 _ORIGIN: Final = ".git/origin.git"
 _NO_PUSH: Final = """#!/bin/sh
-echo "Nothing can be pushed: the repository has no remote where it was submitted" >&2
+echo "cannot push: the submitted repository has no remote" >&2
 exit 1
 """
 
 
 def init(git: Git, commit: str) -> None:
-    """Makes a repository whose ids are of the same kind as `commit`."""
-    # Older versions of git do not know the option, and repositories with other ids are rare.
+    """Initialize a repository with the same object format as `commit`."""
+    # Pass the option only for SHA-256, which is rare, because older versions of Git do not support it.
     kind = ["--object-format=sha256"] if len(commit) == SHA256_CHARS else []
     git.run("-c", "init.defaultBranch=main", "init", "--quiet", *kind)
     git.run("config", "gc.auto", "0")
 
 
 def take_pack(git: Git, pack: Path, shallow: Iterable[str]) -> None:
-    """Gives a new repository the objects that came along; `shallow` are the commits whose parents did not."""
-    place = _packs(git) / f"{_PACK}.pack"
-    shutil.move(pack, place)
-    git.run("index-pack", str(place))
+    """Import the submitted objects into a new repository. `shallow` lists the commits whose parents were omitted."""
+    pack_path = _packs(git) / f"{_PACK}.pack"
+    shutil.move(pack, pack_path)
+    git.run("index-pack", str(pack_path))
     _write_shallow(git, shallow)
 
 
 def take_refs(git: Git, commit: str, refs: Mapping[str, str], shallow: Iterable[str], depth: int) -> None:
-    """Makes the refs; where `depth` is not 0, nobody sees more than so many commits of them and of `commit`."""
+    """Create the refs. If `depth` is not 0, limit their history and that of `commit` to that many commits."""
     lines = "".join(f"create {name} {id_}\n" for name, id_ in refs.items())
     git.run("update-ref", "--stdin", stdin=lines)
     if depth:
@@ -49,31 +48,31 @@ def take_refs(git: Git, commit: str, refs: Mapping[str, str], shallow: Iterable[
 
 
 def fetched(refs: Mapping[str, str], ref: str, commit: str, depth: int, tags: bool) -> dict[str, str]:
-    """The refs that a checkout has: all branches and tags without a `depth`, else the one that was asked for."""
-    found = {name: id_ for name, id_ in refs.items() if name.startswith("refs/tags/") and (tags or not depth)}
+    """Return the refs that a checkout has: all branches and tags if `depth` is 0, otherwise the requested ref."""
+    selected = {name: id_ for name, id_ in refs.items() if name.startswith("refs/tags/") and (tags or not depth)}
     if not depth:
-        found |= {remote_ref(name): id_ for name, id_ in refs.items() if name.startswith("refs/heads/")}
+        selected |= {remote_ref(name): id_ for name, id_ in refs.items() if name.startswith("refs/heads/")}
     if ref.startswith("refs/tags/"):
-        found[ref] = refs[ref]
+        selected[ref] = refs[ref]
     elif ref:
-        found[remote_ref(ref)] = commit
-    return found
+        selected[remote_ref(ref)] = commit
+    return selected
 
 
 def remote_ref(ref: str) -> str:
-    """The name that a ref of the remote has here."""
+    """Return the remote-tracking name of a ref."""
     return ref.replace("refs/heads/", "refs/remotes/origin/").replace("refs/pull/", "refs/remotes/pull/")
 
 
-def depth_at_remote(git: Git, commit: str, ours: Mapping[str, str]) -> int:
-    """The depth at which the history ends at a commit that the remote has: only there can a fetch go on."""
-    if REMOTE not in ours:
+def depth_at_remote(git: Git, commit: str, internal_refs: Mapping[str, str]) -> int:
+    """Return the depth at which the history reaches a commit that the remote has, so that a fetch can deepen it."""
+    if REMOTE not in internal_refs:
         return 0
-    return int(git.run("rev-list", "--count", commit, f"^{ours[REMOTE]}")) + 1
+    return int(git.run("rev-list", "--count", commit, f"^{internal_refs[REMOTE]}")) + 1
 
 
 def make_origin(git: Git, refs: Mapping[str, str]) -> None:
-    """Gives a repository without a remote one that has all that came along, so that steps can fetch from it."""
+    """Give a repository without a remote a local `origin` with the submitted refs, so that steps can fetch."""
     origin = Git(git.folder / _ORIGIN)
     origin.folder.mkdir()
     kind = git.run("rev-parse", "--show-object-format").strip()
@@ -81,7 +80,7 @@ def make_origin(git: Git, refs: Mapping[str, str]) -> None:
     (origin.folder / "objects" / "info" / "alternates").write_text("../../objects\n")
     lines = (f"create {name} {id_}\n" for name, id_ in refs.items() if name.startswith(("refs/heads/", "refs/tags/")))
     origin.run("update-ref", "--stdin", stdin="".join(lines))
-    origin.run("config", "uploadpack.allowAnySHA1InWant", "true")  # GitHub gives any commit of its branches
+    origin.run("config", "uploadpack.allowAnySHA1InWant", "true")  # GitHub serves any reachable commit
     hook = origin.folder / "hooks" / "pre-receive"
     hook.parent.mkdir(exist_ok=True)
     hook.write_text(_NO_PUSH)
@@ -91,42 +90,42 @@ def make_origin(git: Git, refs: Mapping[str, str]) -> None:
 
 
 def write_files(git: Git, files: str) -> None:
-    """Writes the files of a tree; where they are not those of HEAD, git sees changes."""
+    """Write the tree `files` to the working directory. Differences from HEAD appear as uncommitted changes."""
     git.run("read-tree", "--reset", "-u", files)
-    git.run("read-tree", "-m", "HEAD")  # unlike `reset` it looks at no file again
+    git.run("read-tree", "-m", "HEAD")  # unlike `reset`, this does not rescan the files
 
 
-def place_modules(git: Git, refs: Mapping[str, str], shallow: Iterable[str], depth: int, wanted: str) -> list[str]:
-    """Lays out the repositories within this one, and returns the paths of submodules that did not come along.
+def place_modules(git: Git, refs: Mapping[str, str], shallow: Iterable[str], depth: int, mode: str) -> list[str]:
+    """Check out the nested repositories and return the paths of the submodules that were not submitted.
 
-    `refs` are those below its own name. `wanted` is the action's input `submodules`: "true", "recursive" or "". A
-    repository that was never added is no submodule, and comes along like any other file.
+    `refs` holds the refs under this repository's prefix. `mode` is the action's `submodules` input: "true", "recursive"
+    or "". A nested repository that was never added is not a submodule, and is always checked out.
     """
     committed = {*links_in(git.run("ls-files", "--stage", "-z"))}
-    placed, missing = [], []
+    checked_out, missing = [], []
     for number, name in enumerate(links_in(git.run("ls-tree", "-r", "-z", refs[FILES]))):
-        if name in committed and not wanted:
+        if name in committed and not mode:
             continue
-        inside = dict(_below(refs, f"{MODULES}{number}/"))
-        if COMMIT not in inside:
+        module_refs = dict(_below(refs, f"{MODULES}{number}/"))
+        if COMMIT not in module_refs:
             missing.append(name)
             continue
         module = Git(git.folder / name)
-        _place(git, module, inside, shallow, depth)
-        deeper = place_modules(module, inside, shallow, depth, "" if wanted == "true" else wanted)
-        if deeper:
-            update_modules(module, deeper, depth, wanted)
-        placed += [name] if name in committed else []
-    if placed:
-        git.run("submodule", "init", "--", *placed)
-        git.run("submodule", "sync", "--", *placed)
-        git.run("submodule", "absorbgitdirs", "--", *placed)
+        _place(git, module, module_refs, shallow, depth)
+        nested_missing = place_modules(module, module_refs, shallow, depth, "" if mode == "true" else mode)
+        if nested_missing:
+            update_modules(module, nested_missing, depth, mode)
+        checked_out += [name] if name in committed else []
+    if checked_out:
+        git.run("submodule", "init", "--", *checked_out)
+        git.run("submodule", "sync", "--", *checked_out)
+        git.run("submodule", "absorbgitdirs", "--", *checked_out)
     return missing
 
 
-def update_modules(git: Git, names: Iterable[str], depth: int, wanted: str) -> None:
-    """Fetches submodules from where `.gitmodules` says; without `names` all of them. Raises UserError."""
-    recursive = ["--recursive"] if wanted == "recursive" else []
+def update_modules(git: Git, names: Iterable[str], depth: int, mode: str) -> None:
+    """Fetch the named submodules, or all, from their URLs in `.gitmodules`. Raise UserError on failure."""
+    recursive = ["--recursive"] if mode == "recursive" else []
     shallow = [f"--depth={depth}"] if depth else []
     git.run("submodule", "sync", *recursive)
     update = ("submodule", "update", "--init", "--force", *shallow, *recursive, "--", *names)
@@ -134,8 +133,8 @@ def update_modules(git: Git, names: Iterable[str], depth: int, wanted: str) -> N
         git.run("-c", "protocol.version=2", *update)
     except UserError as error:
         raise UserError(
-            "Submodules cannot be fetched. Those of the submitted commit come along where they are checked out: "
-            f"git submodule update --init\n{error}"
+            "cannot fetch submodules. To include them in the submission, check them out first: git submodule "
+            f"update --init\n{error}"
         ) from None
 
 
@@ -167,21 +166,21 @@ def _write_shallow(git: Git, commits: Iterable[str]) -> None:
 
 
 def _last(git: Git, tips: Iterable[str], depth: int) -> set[str]:
-    """The commits that are `depth` deep and have parents, which nobody is to see."""
+    """Return the commits at `depth` that have parents, which form the shallow boundary."""
     commits = "".join(f"{tip}\n" for tip in tips)
     level = _parents(git, commits, "--no-walk")
     parents = level if depth == 1 else _parents(git, commits)
     seen: set[str] = set()
-    found = set(level)
+    current_level = set(level)
     for _ in range(depth - 1):
-        seen |= found
-        found = {parent for commit in found for parent in parents[commit]} - seen
-        if not found:
+        seen |= current_level
+        current_level = {parent for commit in current_level for parent in parents[commit]} - seen
+        if not current_level:
             break
-    return {commit for commit in found if parents[commit]}
+    return {commit for commit in current_level if parents[commit]}
 
 
 def _parents(git: Git, tips: str, *walk: str) -> dict[str, list[str]]:
-    """The parents of the commits, and without `--no-walk` of all that were before them."""
+    """Return the parents of each commit in `tips` and, without `--no-walk`, of all their ancestors."""
     lines = git.run("rev-list", "--parents", *walk, "--stdin", stdin=tips).splitlines() if tips else []
     return {line.split()[0]: line.split()[1:] for line in lines}

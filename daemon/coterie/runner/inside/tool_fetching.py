@@ -1,4 +1,4 @@
-"""Fetches tools that the machine lacks: Node.js from npm's registry, uv from the package index."""
+"""Downloads missing tools: Node.js from the npm registry and uv from the Python package index."""
 
 import os
 import platform
@@ -13,39 +13,41 @@ from coterie_protocols.errors import UserError
 
 _ARCHITECTURES: Final = {"x86_64": "x64", "aarch64": "arm64"}
 _NPM_FOR: Final = ((12, "6"), (18, "8"))
-"""Below that major version of Node.js, the npm of that major version; others can do with the one that is here."""
+"""Pairs of an exclusive upper bound on the Node.js major version and its npm version. Newer ones use the host's npm."""
 
 
 def fetch_node(range_: str, tools: Path) -> tuple[str, Path]:
-    """The version, and its folder, laid out as nodejs.org does. Raises UserError."""
+    """Download Node.js and return its version and directory, in the layout of nodejs.org. Raise UserError on
+    failure.
+    """
     name = f"node-linux-{_ARCHITECTURES.get(platform.machine(), platform.machine())}"
     tools.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=tools) as aside:
-        _npm_install(aside, f"{name}@{range_}")
-        package = Path(aside, "node_modules", name)
+    with tempfile.TemporaryDirectory(dir=tools) as staging_dir:
+        _npm_install(staging_dir, f"{name}@{range_}")
+        package = Path(staging_dir, "node_modules", name)
         version = answer_of(str(package / "bin" / "node"), "--version").strip().removeprefix("v")
         if not version:
-            raise UserError("that of npm's registry does not run here")
-        folder = tools / version / "x64"
-        if not folder.exists():
-            _add_npm(package, int(version.partition(".")[0]), aside)
-            folder.parent.mkdir(exist_ok=True)
-            package.rename(folder)
-    return version, folder
+            raise UserError("the build from the npm registry does not run on this machine")
+        directory = tools / version / "x64"
+        if not directory.exists():
+            _add_npm(package, int(version.partition(".")[0]), staging_dir)
+            directory.parent.mkdir(exist_ok=True)
+            package.rename(directory)
+    return version, directory
 
 
-def _add_npm(package: Path, major: int, aside: str) -> None:
-    """Puts an npm that runs with it beside the program."""
-    npm = next((npm for below, npm in _NPM_FOR if major < below), None)
+def _add_npm(package: Path, major: int, staging_dir: str) -> None:
+    """Add a compatible npm to the `bin` directory of a Node.js package."""
+    npm = next((npm for upper_bound, npm in _NPM_FOR if major < upper_bound), None)
     if npm is None:
         for program in ("npm", "npx", "corepack"):
-            here = shutil.which(program)
-            if here is not None:
-                (package / "bin" / program).symlink_to(os.path.realpath(here))
+            host_program = shutil.which(program)
+            if host_program is not None:
+                (package / "bin" / program).symlink_to(os.path.realpath(host_program))
         return
-    _npm_install(f"{aside}/npm", f"npm@{npm}")
+    _npm_install(f"{staging_dir}/npm", f"npm@{npm}")
     (package / "lib" / "node_modules").mkdir(parents=True)
-    Path(aside, "npm", "node_modules", "npm").rename(package / "lib" / "node_modules" / "npm")
+    Path(staging_dir, "npm", "node_modules", "npm").rename(package / "lib" / "node_modules" / "npm")
     for program in ("npm", "npx"):
         (package / "bin" / program).symlink_to(f"../lib/node_modules/npm/bin/{program}-cli.js")
 
@@ -53,37 +55,37 @@ def _add_npm(package: Path, major: int, aside: str) -> None:
 def _npm_install(prefix: str, package: str) -> None:
     npm = shutil.which("npm")
     if npm is None:
-        raise UserError("there is no npm to fetch it with")
+        raise UserError("npm, which is needed to download it, is not installed")
     options = ("--prefix", prefix, "--no-save", "--no-package-lock", "--ignore-scripts", "--no-audit", "--no-fund")
-    done = run_program(npm, "install", *options, package)
-    if done.returncode != 0:
-        said = [line for line in done.stderr.splitlines() if line.startswith(("npm ERR", "npm error"))]
-        why = next((line for line in said if "code" not in line), "npm failed")
-        raise UserError(f"npm's registry does not give it ({why})")
+    process = run_program(npm, "install", *options, package)
+    if process.returncode != 0:
+        errors = [line for line in process.stderr.splitlines() if line.startswith(("npm ERR", "npm error"))]
+        reason = next((line for line in errors if "code" not in line), "npm failed")
+        raise UserError(f"it cannot be downloaded from the npm registry ({reason})")
 
 
 def fetch_uv(range_: str, tools: Path) -> tuple[str, Path]:
-    """The version, and the folder that has it in `bin`. Raises UserError."""
+    """Download uv and return its version and installation directory. Raise UserError on failure."""
     pythons = pythons_here(str(Path.home()))
     if not pythons:
-        raise UserError("there is no Python to fetch it with")
+        raise UserError("Python, which is needed to download it, is not installed")
     environment = tools / "fetched-with"
     if not environment.exists():
         make_environment(pythons[max(pythons)][0], environment)
-    folder = tools / re.sub(r"[^\w.]", "_", range_)
-    options = ("--quiet", "--disable-pip-version-check", "--no-deps", "--ignore-installed", "--prefix", str(folder))
-    done = run_program(str(environment / "bin" / "pip"), "install", *options, requirement_of(range_))
-    if done.returncode != 0:
-        said = [line for line in done.stderr.splitlines() if line.startswith("ERROR")]
-        raise UserError(f"the package index does not give it ({said[-1] if said else 'pip failed'})")
-    told = answer_of(str(folder / "bin" / "uv"), "--version")
-    if not told:
-        raise UserError("that of the package index does not run here")
-    return told.split()[1], folder
+    directory = tools / re.sub(r"[^\w.]", "_", range_)
+    options = ("--quiet", "--disable-pip-version-check", "--no-deps", "--ignore-installed", "--prefix", str(directory))
+    process = run_program(str(environment / "bin" / "pip"), "install", *options, requirement_of(range_))
+    if process.returncode != 0:
+        errors = [line for line in process.stderr.splitlines() if line.startswith("ERROR")]
+        raise UserError(f"it cannot be downloaded from the package index ({errors[-1] if errors else 'pip failed'})")
+    version_output = answer_of(str(directory / "bin" / "uv"), "--version")
+    if not version_output:
+        raise UserError("the build from the package index does not run on this machine")
+    return version_output.split()[1], directory
 
 
 def requirement_of(range_: str) -> str:
-    """The range in the words of pip."""
+    """Convert a version range to a pip requirement for uv."""
     if re.match(r"[<>=~!]", range_):
         return "uv" + re.sub(r"\s+", ",", re.sub(r"([<>=~!])\s+", r"\1", range_.strip()))
     numbers = [part for part in range_.split(".") if part.isdigit()]

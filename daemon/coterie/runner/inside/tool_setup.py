@@ -1,4 +1,4 @@
-"""Finds a Node.js, a Go or a Java of this machine, and puts it where the steps of the job will find it first."""
+"""Finds a local installation of Node.js, Go, Java or uv, and prepares it for the front of the job's PATH."""
 
 import os
 import re
@@ -15,9 +15,11 @@ from coterie_protocols.errors import UserError
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """`program` tells its version when it is asked with `ask`, as group 1 of `told`. `elsewhere` are globs of folders.
+    """Describes how to find a toolchain.
 
-    `taken` are the programs beside it that belong to it; without them the whole folder does.
+    Running `program` with `version_argument` prints the version, which is group 1 of `version_pattern`. `extra_globs`
+    match directories to search in addition to PATH. `executables` lists the programs in the same directory that belong
+    to the tool; if it is empty, the whole directory does.
     """
 
     name: str
@@ -92,80 +94,82 @@ _FETCH: Final = {"node": fetch_node, "uv": fetch_uv}
 def set_up_tools(
     tool: str, ranges: list[str], home: str, tools: str, may_fetch: bool = True
 ) -> dict[str, list[dict[str, str]]]:
-    """The newest of this machine in each range: its `version`, and the `folder` that has its programs in `bin`.
+    """Return the version and installation directory of the newest local installation in each range.
 
-    Both are empty for one that has to be fetched, and may not.
+    Both are empty if a download is needed and `may_fetch` is false.
     """
-    wanted = TOOLS[tool]
-    here = _versions(wanted, folders_of_programs(wanted.elsewhere, home))
-    return {"found": [_one(wanted, here, range_, Path(tools, wanted.program), may_fetch) for range_ in ranges]}
+    spec = TOOLS[tool]
+    installed = _versions(spec, folders_of_programs(spec.elsewhere, home))
+    return {"found": [_one(spec, installed, range_, Path(tools, spec.program), may_fetch) for range_ in ranges]}
 
 
-def _one(wanted: Tool, here: dict[Version, str], range_: str, tools: Path, may_fetch: bool) -> dict[str, str]:
-    version = _newest(wanted, here, range_)
+def _one(spec: Tool, installed: dict[Version, str], range_: str, tools: Path, may_fetch: bool) -> dict[str, str]:
+    version = _newest(spec, installed, range_)
     if version is None:
-        can_fetch = wanted.program in _FETCH
-        return _fetched(wanted, here, range_, tools) if may_fetch or not can_fetch else {"version": "", "folder": ""}
-    program, name = here[version], _written(version)
-    say(f"{wanted.name} {name} of this machine: {program}")
-    folder = _linked(program, wanted.taken, tools / name / "x64") if wanted.taken else Path(program).parent.parent
-    return {"version": name, "folder": str(folder)}
+        can_fetch = spec.program in _FETCH
+        return _fetched(spec, installed, range_, tools) if may_fetch or not can_fetch else {"version": "", "folder": ""}
+    program, name = installed[version], _written(version)
+    say(f"Using {spec.name} {name} from {program}")
+    directory = _linked(program, spec.taken, tools / name / "x64") if spec.taken else Path(program).parent.parent
+    return {"version": name, "folder": str(directory)}
 
 
-def _fetched(wanted: Tool, here: dict[Version, str], range_: str, tools: Path) -> dict[str, str]:
-    """Fetches a tool that the machine lacks from a package index, if that has it. Raises UserError."""
-    has = ", ".join(map(_written, sorted(here, reverse=True))) or "none"
-    lacks = f"{wanted.name} {range_} is not installed; this machine has {has}"
-    fix = "Install it, or run only what is here with --matrix"
-    if wanted.program not in _FETCH:
-        raise UserError(f"{lacks}. {fix}")
-    fetched = _versions(wanted, map(str, (*tools.glob("*/x64/bin"), *tools.glob("*/bin"))))
-    before = _newest(wanted, fetched, range_)
-    if before is not None:
-        say(f"{wanted.name} {_written(before)}, fetched before; this machine has {has}")
-        return {"version": _written(before), "folder": str(Path(fetched[before]).parent.parent)}
+def _fetched(spec: Tool, installed: dict[Version, str], range_: str, tools: Path) -> dict[str, str]:
+    """Download a missing tool from a package index, if it is available there. Raise UserError on failure."""
+    installed_list = ", ".join(map(_written, sorted(installed, reverse=True))) or "none"
+    message = f"{spec.name} {range_} is not installed on this machine (installed: {installed_list})"
+    hint = "Install it, or use --matrix to run only the installed versions"
+    if spec.program not in _FETCH:
+        raise UserError(f"{message}. {hint}")
+    downloaded = _versions(spec, map(str, (*tools.glob("*/x64/bin"), *tools.glob("*/bin"))))
+    cached_version = _newest(spec, downloaded, range_)
+    if cached_version is not None:
+        say(f"Using {spec.name} {_written(cached_version)} from an earlier download (installed: {installed_list})")
+        return {"version": _written(cached_version), "folder": str(Path(downloaded[cached_version]).parent.parent)}
     try:
-        version, folder = _FETCH[wanted.program](range_, tools)
+        version, directory = _FETCH[spec.program](range_, tools)
     except UserError as error:
-        raise UserError(f"{lacks}, and {error.message}. {fix}") from None
-    say(f"{wanted.name} {version} from a package index; this machine has {has}")
-    return {"version": version, "folder": str(folder)}
+        raise UserError(f"{message}, and {error.message}. {hint}") from None
+    say(f"Downloaded {spec.name} {version} from a package index (installed: {installed_list})")
+    return {"version": version, "folder": str(directory)}
 
 
-def _newest(wanted: Tool, here: dict[Version, str], range_: str) -> Version | None:
+def _newest(spec: Tool, installed: dict[Version, str], range_: str) -> Version | None:
     try:
-        return max((version for version in here if in_range(version, range_)), default=None)
+        return max((version for version in installed if in_range(version, range_)), default=None)
     except ValueError:
-        raise UserError(f"{wanted.name} {range_!r} is not understood; write for example 20, 20.x or >=18") from None
+        raise UserError(
+            f"invalid {spec.name} version {range_!r}; use a version or range such as 20, 20.x or >=18"
+        ) from None
 
 
 def _written(version: Version) -> str:
     return ".".join(map(str, version))
 
 
-def _versions(wanted: Tool, folders: Iterable[str]) -> dict[Version, str]:
-    """The programs in these folders by what they say of themselves; of the same version the first one counts."""
-    programs = (os.path.realpath(os.path.join(folder, wanted.program)) for folder in folders)
-    found: dict[Version, str] = {}
+def _versions(spec: Tool, directories: Iterable[str]) -> dict[Version, str]:
+    """Return the tool's programs in `directories` by their reported version. The first of each version wins."""
+    programs = (os.path.realpath(os.path.join(directory, spec.program)) for directory in directories)
+    versions: dict[Version, str] = {}
     for program in dict.fromkeys(programs):
-        # What has another name is a shim, which chooses by the folder it is called in.
-        if os.path.basename(program) == wanted.program and os.access(program, os.X_OK):
-            version = _version(wanted, program)
+        # A program that resolves to another name is a shim, whose target depends on the working directory.
+        if os.path.basename(program) == spec.program and os.access(program, os.X_OK):
+            version = _version(spec, program)
             if version is not None:
-                found.setdefault(version, program)
-    return found
+                versions.setdefault(version, program)
+    return versions
 
 
-def _version(wanted: Tool, program: str) -> Version | None:
-    found = wanted.told.search(answer_of(program, wanted.ask))
-    return None if found is None else tuple(map(int, re.split("[._]", found[1])))
+def _version(spec: Tool, program: str) -> Version | None:
+    match = spec.told.search(answer_of(program, spec.ask))
+    return None if match is None else tuple(map(int, re.split("[._]", match[1])))
 
 
-def _linked(program: str, names: tuple[str, ...], folder: Path) -> Path:
-    """A folder with these programs alone: what else lies beside them is not to come before other tools."""
-    (folder / "bin").mkdir(parents=True, exist_ok=True)
+def _linked(program: str, names: tuple[str, ...], directory: Path) -> Path:
+    """Create a directory that links only to `names`, so that their neighbors do not shadow other tools in PATH."""
+    (directory / "bin").mkdir(parents=True, exist_ok=True)
     for name in names:
-        source, link = os.path.join(os.path.dirname(program), name), folder / "bin" / name
+        source, link = os.path.join(os.path.dirname(program), name), directory / "bin" / name
         if os.path.exists(source) and not os.path.lexists(link):
             link.symlink_to(source)
-    return folder
+    return directory

@@ -1,1 +1,1 @@
-"""Runs one job: prepares its folders, contexts and walls, has its steps run, and cancels it."""
+"""Runs one job: prepares its directories, contexts and sandbox, runs its steps, and handles cancellation."""

@@ -1,4 +1,4 @@
-"""Ends work in a way that leaves it its last words."""
+"""Graceful cancellation: interrupts a job but lets its `always()` steps run."""
 
 import math
 from collections.abc import Generator
@@ -8,10 +8,10 @@ import trio
 
 
 class Cancellation:
-    """The wish that a run, or a job of it, should end.
+    """A cancellation request for a run or a job.
 
-    Unlike a cancelled scope of trio it only interrupts what is under way: who asked for it may go on with what must
-    still be done, as the `always()` steps of a cancelled job are. A wish for all is one for each `child`.
+    Unlike a trio cancel scope, it interrupts only the work inside `interruptible`, so the caller can still run cleanup
+    such as `always()` steps. A request propagates to every child.
     """
 
     def __init__(self) -> None:
@@ -20,7 +20,7 @@ class Cancellation:
         self._children: set[Cancellation] = set()
 
     def request(self, reason: str) -> None:
-        """Interrupts what runs. The first reason stays."""
+        """Interrupt the running work. Only the first request's reason is recorded."""
         if self.reason is not None:
             return
         self.reason = reason
@@ -31,7 +31,7 @@ class Cancellation:
 
     @contextmanager
     def interrupting(self, deadline: float = math.inf) -> Generator[trio.CancelScope]:
-        """Ends the work inside at the request, or at `deadline` (trio's clock)."""
+        """Interrupt the block when cancellation is requested, or at `deadline` (on trio's clock)."""
         with trio.CancelScope(deadline=deadline) as scope:
             if self.reason is not None:
                 scope.cancel()
@@ -43,7 +43,7 @@ class Cancellation:
 
     @contextmanager
     def child(self) -> Generator["Cancellation"]:
-        """Makes one for a part of the work: it can be requested alone, and is when this one is."""
+        """Yield a child that can be cancelled on its own, and is also cancelled with this one."""
         child = Cancellation()
         self._children.add(child)
         if self.reason is not None:

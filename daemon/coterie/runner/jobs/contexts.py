@@ -1,4 +1,4 @@
-"""The contexts of expressions, and the variables of scripts.
+"""Builds the expression contexts and the environment variables of a job.
 
 Source: docs.github.com, "Contexts reference" and "Variables reference"; actions/runner, GitHubContext.cs.
 """
@@ -20,15 +20,15 @@ from coterie_protocols.workflow.known_contexts import SERVER_URL, strategy_conte
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.value_names import TOKEN_NAME
 
-if TYPE_CHECKING:  # a run on this machine alone has no task of a coterie
+if TYPE_CHECKING:  # standalone runs do not need this import
     from coterie_protocols.effects import StartTask
 
 DEBUG_VALUE: Final = "ACTIONS_STEP_DEBUG"
-"""The secret or configuration variable by which a user asks for debug messages."""
+"""The secret or configuration variable that enables debug logging."""
 NEEDS_FILE: Final = "needs.json"
 OF_MACHINE: Final = frozenset({"COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
-"""Variables that mean nothing in a container."""
-# The keys of the github context that become GITHUB_ variables: the same for all steps of a job, and those of one step.
+"""Variables that are not passed to containers."""
+# The keys of the `github` context that are exported as GITHUB_ variables, per job and per step.
 _OF_JOB: Final = (
     *("actor", "actor_id", "api_url", "base_ref", "event_name", "event_path", "graphql_url", "head_ref", "job", "ref"),
     *("ref_name", "ref_protected", "ref_type", "repository", "repository_id", "repository_owner"),
@@ -43,11 +43,11 @@ _OF_STEP: Final = (
 
 @dataclass(frozen=True, slots=True)
 class JobAttempt:
-    """One attempt of a job, or of the run that all its jobs belong to.
+    """One attempt of a job, or of a whole run.
 
-    `claim` tells it from every other attempt. `needs` maps job keys to results, `ancestors` has those of every job that
-    this one depends on, directly or not. `run_attempt` is 1, or which rerun of a run this is. `approved` are the
-    environments that it may use, `owners` the members whose job it is; a run without a daemon has none.
+    `claim` identifies the attempt. `needs` maps job keys to results, and `ancestors` holds the status of every direct
+    or indirect dependency. `run_attempt` starts at 1 and counts reruns. `approved` lists the environments that the job
+    may use. `owners` lists the members that own the job, and is empty for a run without a daemon.
     """
 
     run: RunId
@@ -62,7 +62,6 @@ class JobAttempt:
 
     @classmethod
     def of(cls, task: "StartTask") -> "JobAttempt":
-        """The part of a task that its jobs see."""
         return cls(
             run=task.run,
             task=task.task,
@@ -78,10 +77,10 @@ class JobAttempt:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The facts that are the same for all steps of one attempt.
+    """The configuration that all steps of one attempt share.
 
-    `secrets` and `variables` are those that the job sees, its environment's included. `masker` knows all secrets of the
-    run from the beginning.
+    `secrets` and `variables` are those visible to the job, including those of its environment. `masker` is initialized
+    with all secrets of the run.
     """
 
     task: JobAttempt
@@ -94,9 +93,9 @@ class Setting:
     masker: Masker = field(default_factory=Masker)
 
 
-def github_context(setting: Setting, job: str) -> dict[str, Json]:
-    """The `github` context as it stands outside of steps."""
-    submission, task = setting.submission, setting.task
+def github_context(config: Setting, job: str) -> dict[str, Json]:
+    """Return the `github` context without the step-specific keys."""
+    submission, task = config.submission, config.task
     git = submission.git
     repository, ref = git.get("repository", ""), git.get("ref", "")
     return {
@@ -106,7 +105,7 @@ def github_context(setting: Setting, job: str) -> dict[str, Json]:
         "base_ref": git.get("base_ref", ""),
         "event": cast(Json, submission.payload),
         "event_name": submission.event,
-        "event_path": str(setting.workspace.files / "event.json"),
+        "event_path": str(config.workspace.files / "event.json"),
         "graphql_url": "https://api.github.com/graphql",
         "head_ref": git.get("head_ref", ""),
         "job": job,
@@ -123,29 +122,28 @@ def github_context(setting: Setting, job: str) -> dict[str, Json]:
         "run_attempt": str(task.run_attempt + task.attempt - 1),
         "run_id": str(numeric_id(task.run)),
         "run_number": git.get("run_number", "1"),
-        "secret_source": "Actions" if setting.secrets else "None",
+        "secret_source": "Actions" if config.secrets else "None",
         "server_url": SERVER_URL,
         "sha": git.get("sha", ""),
-        "token": setting.secrets.get(TOKEN_NAME, ""),
+        "token": config.secrets.get(TOKEN_NAME, ""),
         "triggering_actor": git.get("actor", ""),
         "workflow": git.get("workflow", submission.plan.name),
         "workflow_ref": git.get("workflow_ref") or workflow_ref(submission),
         "workflow_sha": git.get("sha", ""),
-        "workspace": str(setting.workspace.source),
+        "workspace": str(config.workspace.source),
     }
 
 
-def runner_context(setting: Setting) -> dict[str, Json]:
-    """The `runner` context."""
+def runner_context(config: Setting) -> dict[str, Json]:
     return {
-        "name": setting.peer_name,
+        "name": config.peer_name,
         "os": platform.system(),
         "arch": architecture().upper(),
         "environment": "self-hosted",
-        "temp": str(setting.workspace.temp),
-        "tool_cache": str(setting.workspace.tools),
-        "workspace": str(setting.workspace.root),
-        **({"debug": "1"} if any(map(_asks_for_debug, (setting.secrets, setting.variables))) else {}),
+        "temp": str(config.workspace.temp),
+        "tool_cache": str(config.workspace.tools),
+        "workspace": str(config.workspace.root),
+        **({"debug": "1"} if any(map(_asks_for_debug, (config.secrets, config.variables))) else {}),
     }
 
 
@@ -153,73 +151,72 @@ def _asks_for_debug(values: Mapping[str, str]) -> bool:
     return values.get(DEBUG_VALUE, "").lower() == "true"
 
 
-def job_context(setting: Setting, status: str) -> dict[str, Json]:
-    """The `job` context: unlike `github` it tells of the workflow that the job stands in, called or not."""
-    ref, git = workflow_ref(setting.submission), setting.submission.git
-    own = git.get("repository", "")
-    repository = own if ref.startswith(f"{own}/") else "/".join(ref.split("/")[:2])
+def job_context(config: Setting, status: str) -> dict[str, Json]:
+    """Return the `job` context. Unlike `github`, it describes the workflow that defines the job, even a called one."""
+    ref, git = workflow_ref(config.submission), config.submission.git
+    run_repository = git.get("repository", "")
+    repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])
     return {
         "status": status,
         "workflow_ref": ref,
-        "workflow_sha": git.get("sha", "") if repository == own else "",
+        "workflow_sha": git.get("sha", "") if repository == run_repository else "",
         "workflow_repository": repository,
         "workflow_file_path": ref.removeprefix(f"{repository}/").partition("@")[0],
     }
 
 
 def needs_context(needs: Mapping[str, NeedResult]) -> dict[str, Json]:
-    """The `needs` context."""
     return {key: {"result": need.result, "outputs": cast(Json, dict(need.outputs))} for key, need in needs.items()}
 
 
-def job_contexts(setting: Setting, job: PlannedJob) -> dict[str, Json]:
-    """The contexts that are there before a job has steps."""
+def job_contexts(config: Setting, job: PlannedJob) -> dict[str, Json]:
+    """Return the contexts that do not depend on a step."""
     return {
-        "github": github_context(setting, job.job),
-        "inputs": cast(Json, dict(setting.submission.inputs)),
+        "github": github_context(config, job.job),
+        "inputs": cast(Json, dict(config.submission.inputs)),
         "matrix": cast(Json, dict(job.matrix)) if job.matrix else None,
-        "needs": needs_context(setting.task.needs),
-        "runner": runner_context(setting),
-        "secrets": cast(Json, dict(setting.secrets)),
+        "needs": needs_context(config.task.needs),
+        "runner": runner_context(config),
+        "secrets": cast(Json, dict(config.secrets)),
         "strategy": strategy_context(job.strategy),
-        "vars": cast(Json, dict(setting.variables)),
+        "vars": cast(Json, dict(config.variables)),
     }
 
 
-def condition_contexts(setting: Setting, job: str) -> dict[str, Json]:
-    """The contexts that the `if` of a job can read: it is evaluated before the job has a runner."""
+def condition_contexts(config: Setting, job: str) -> dict[str, Json]:
+    """Return the contexts that a job's `if` can read. It is evaluated before the job has a runner."""
     return {
-        "github": github_context(setting, job),
-        "inputs": cast(Json, dict(setting.submission.inputs)),
-        "needs": needs_context(setting.task.needs),
-        "vars": cast(Json, dict(setting.variables)),
+        "github": github_context(config, job),
+        "inputs": cast(Json, dict(config.submission.inputs)),
+        "needs": needs_context(config.task.needs),
+        "vars": cast(Json, dict(config.variables)),
     }
 
 
-def fixed_variables(setting: Setting, job: str) -> dict[str, str]:
-    """The variables that no `env` can change and that are the same for all steps."""
-    task, workspace = setting.task, setting.workspace
+def fixed_variables(config: Setting, job: str) -> dict[str, str]:
+    """Return the variables that are the same for all steps and that `env` cannot override."""
+    task, workspace = config.task, config.workspace
     return {
-        **_github_variables(github_context(setting, job), _OF_JOB),
-        **{f"RUNNER_{key.upper()}": _plain(value) for key, value in runner_context(setting).items()},
+        **_github_variables(github_context(config, job), _OF_JOB),
+        **{f"RUNNER_{key.upper()}": _plain(value) for key, value in runner_context(config).items()},
         "GITHUB_ACTIONS": "true",
         "RUNNER_TRACKING_ID": f"coterie_{task.claim}",
         "COTERIE_RUN": task.run,
         "COTERIE_TASK": task.task,
         "COTERIE_ATTEMPT": str(task.attempt),
-        # The fencing token: who sees a higher attempt has seen this one superseded.
+        # The fencing token: a higher attempt number supersedes this attempt.
         "COTERIE_TOKEN": f"{task.attempt}:{task.claim}",
-        # The same for every attempt, so that a service can recognise work that it has done already.
+        # The same for every attempt, so that a service can deduplicate requests.
         "COTERIE_IDEMPOTENCY_KEY": f"{task.run}/{task.task}",
-        # The `needs` context as a file: without quoting, and without the kernel's bound on a variable.
+        # The `needs` context as a file, which avoids quoting and the kernel's size limit for variables.
         "COTERIE_NEEDS_PATH": str(workspace.files / NEEDS_FILE),
-        # The interpreter that has the daemon's own packages, for steps that are carried out by the engine.
+        # The interpreter with the daemon's packages, for steps that the engine executes.
         "COTERIE_PYTHON": sys.executable,
     }
 
 
 def step_variables(github: Mapping[str, Json]) -> dict[str, str]:
-    """The variables of one step alone, from its `github` context."""
+    """Return the step-specific variables for a step's `github` context."""
     return _github_variables(github, _OF_STEP)
 
 
@@ -227,11 +224,11 @@ def _github_variables(github: Mapping[str, Json], keys: Iterable[str]) -> dict[s
     return {f"GITHUB_{key.upper()}": _plain(github[key]) for key in keys if key in github}
 
 
-def default_variables(setting: Setting) -> dict[str, str]:
-    """The variables that a workflow may change."""
-    temp = str(setting.workspace.temp)
-    places = {"HOME": str(setting.workspace.home), "TMPDIR": temp, "TMP": temp, "TEMP": temp}
-    return {**setting.base_env, **places, "CI": "true"}
+def default_variables(config: Setting) -> dict[str, str]:
+    """Return the variables that a workflow may override."""
+    temp = str(config.workspace.temp)
+    directories = {"HOME": str(config.workspace.home), "TMPDIR": temp, "TMP": temp, "TEMP": temp}
+    return {**config.base_env, **directories, "CI": "true"}
 
 
 def _plain(value: Json) -> str:

@@ -1,4 +1,4 @@
-"""Runs one job: what its actions prepare, its steps, what is cleaned up after them, and its outputs.
+"""Runs one job: the `pre` stages of its actions, its steps and the `post` stages, then evaluates its outputs.
 
 Source: actions/runner, src/Runner.Worker/{StepsRunner,JobRunner,JobExtension}.cs; docs.github.com, "Workflow syntax".
 """
@@ -25,12 +25,12 @@ from coterie_protocols.workflow.model import Defaults, PlannedJob, Step
 
 JOB_MINUTES: Final = 360.0
 OUTPUTS_CHARS_MAX: Final = 1024 * 1024
-"""The length of all outputs of a job together: GitHub's megabyte."""
+"""The maximum total length of a job's outputs: 1 MB, as on GitHub."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobLimits:
-    """Time limits. After its job was cancelled, `always()` and `cancelled()` steps have `cancelled_s` together."""
+    """Time limits. After cancellation, all `always()` and `cancelled()` steps share a grace period of `cancelled_s`."""
 
     job_minutes: float = JOB_MINUTES
     cancelled_s: float = 300.0
@@ -38,7 +38,7 @@ class JobLimits:
 
 @dataclass(slots=True)
 class JobOutcome:
-    """The outcome of a job. A failure is `tolerated` if the job's `continue-on-error` says so."""
+    """The outcome of a job. A failure is `tolerated` if the job's `continue-on-error` is true."""
 
     status: Status
     reason: str = ""
@@ -47,16 +47,16 @@ class JobOutcome:
 
 
 class JobRun:
-    """Runs a job."""
+    """One execution of a job."""
 
-    def __init__(self, setting: Setting, job: PlannedJob, tools: JobTools, limits: JobLimits) -> None:
+    def __init__(self, config: Setting, job: PlannedJob, tools: JobTools, limits: JobLimits) -> None:
         self._job = job
         self._limits = limits
-        self._state = JobState(setting, job, tools)
-        self._scope = StepScope(github_context(setting, job.job), dict(setting.submission.inputs))
+        self._state = JobState(config, job, tools)
+        self._scope = StepScope(github_context(config, job.job), dict(config.submission.inputs))
 
     async def run(self) -> JobOutcome:
-        """Runs the steps, then evaluates the outputs. What is wrong with the workflow becomes a failure."""
+        """Run the steps, then evaluate the outputs. Errors in the workflow become a failed outcome."""
         state = self._state
         try:
             minutes = minutes_of(self._context(), self._job.timeout_minutes, self._limits.job_minutes)
@@ -75,31 +75,32 @@ class JobRun:
         return self._ended()
 
     def _context(self) -> StepContext:
-        """The job's own templates see what a step would see."""
+        """Create a step context for evaluating job-level templates."""
         return StepContext(self._state, self._scope, StepUse(Step(id="", position=self._job.position)), "main")
 
     def _set_up(self) -> None:
         plan = self._state.setting.submission.plan
         for env in (plan.env, self._job.env):
             self._state.env.update(self._context().texts(env))
-        context, own, general = self._context(), self._job.defaults, plan.defaults
+        context, job_defaults, workflow_defaults = self._context(), self._job.defaults, plan.defaults
         self._scope.defaults = Defaults(
-            shell=context.text(own.shell or general.shell) or None,
-            working_directory=context.text(own.working_directory or general.working_directory) or None,
+            shell=context.text(job_defaults.shell or workflow_defaults.shell) or None,
+            working_directory=context.text(job_defaults.working_directory or workflow_defaults.working_directory)
+            or None,
         )
 
     async def _start_containers(self, uses: Sequence[StepUse]) -> bool:
-        """Starts what the job asks for beside its steps; False where that fails, or the job is cancelled meanwhile."""
+        """Start the job's containers. Return False if that fails or the job is cancelled meanwhile."""
         job, state, context = self._job, self._state, self._context()
         containers, evaluate = state.tools.containers, context.json
         try:
-            own = container_spec(job.container, evaluate) if job.container is not None else None
+            job_container = container_spec(job.container, evaluate) if job.container is not None else None
             services = service_specs(job.services, evaluate)
             with state.stoppable(lambda: False):
-                if own or services:
-                    await containers.start(own, services)
+                if job_container or services:
+                    await containers.start(job_container, services)
                 elif any(use.is_docker for use in uses):
-                    await containers.open()  # without an engine nothing is to run
+                    await containers.open()  # fail before any step runs if there is no engine
                 return True
         except (ExpressionError, JobStepFailed) as error:
             state.error(str(error))
@@ -113,7 +114,7 @@ class JobRun:
         await self._run_stage("main", uses)
         await self._run_stage("main", self._last_wait())
         for use in self._state.background.failed_before_stop:
-            self._state.fail(f"step '{written_title(use, 'main')}' had failed before it was stopped")
+            self._state.fail(f"step '{written_title(use, 'main')}' failed before it was stopped")
         await self._run_stage("post", [use for use in reversed(self._state.begun) if use.has_post])
 
     async def _run_stage(self, stage: Stage, uses: Sequence[StepUse]) -> None:
@@ -125,24 +126,24 @@ class JobRun:
                 await run()
 
     def _last_wait(self) -> Sequence[StepUse]:
-        """A last step that waits for the background steps that nobody has waited for."""
+        """Return a final step that waits for the background steps that no step has waited for, if there are any."""
         if not self._state.background.has_unawaited:
             return ()
         return (StepUse(Step(id="__implicit_wait_all", position=self._job.position, wait=())),)
 
     async def _watch(self, minutes: float, steps: trio.CancelScope) -> None:
-        """Cancels the job when somebody asks for it or its time is over, and later whatever is still running then."""
+        """Cancel the job on request or timeout, then stop any steps that outlast the grace period."""
         state, cancellation = self._state, self._state.tools.cancellation
         with cancellation.interrupting(trio.current_time() + minutes * 60):
             await trio.sleep_forever()
         if cancellation.reason is None:
             state.error(f"The job has exceeded the maximum execution time of {minutes:g} minutes.")
-            state.cancel(f"the job took more than its {minutes:g} minutes")
+            state.cancel(f"the job timed out after {minutes:g} minutes")
         else:
-            state.write(f"The job is cancelled: {cancellation.reason}")
+            state.write(f"The job was cancelled: {cancellation.reason}")
             state.cancel(cancellation.reason)
         await trio.sleep(self._limits.cancelled_s)
-        state.error(f"The steps after the cancellation took more than {self._limits.cancelled_s:.0f} s.")
+        state.error(f"The remaining steps did not finish within {self._limits.cancelled_s:.0f} s of the cancellation.")
         steps.cancel()
 
     def _ended(self) -> JobOutcome:
@@ -150,7 +151,7 @@ class JobRun:
         try:
             outputs = self._outputs()
         except ExpressionError as error:
-            return self._failed(f"the outputs cannot be evaluated: {error}")
+            return self._failed(f"cannot evaluate the job's outputs: {error}")
         except UserError as error:
             return self._failed(error.message)
         return JobOutcome(state.progress, state.reason, outputs, state.progress == "failure" and self._is_tolerated())
@@ -164,8 +165,10 @@ class JobRun:
             for name in dropped:
                 output.warning(f"Skip output '{name}' since it may contain secret.")
                 del outputs[name]
-            told = tuple(output.annotations.kept)  # whoever follows the run from elsewhere sees no log
-            state.tools.on_step(StepEnd(("__outputs",), "post", "Complete job", "success", "success", annotations=told))
+            annotations = tuple(output.annotations.kept)  # remote observers of the run do not see the log
+            state.tools.on_step(
+                StepEnd(("__outputs",), "post", "Complete job", "success", "success", annotations=annotations)
+            )
         chars = sum(map(len, outputs.values()))
         if chars > OUTPUTS_CHARS_MAX:
             raise UserError(f"the outputs have {chars} characters; the limit is {OUTPUTS_CHARS_MAX}")

@@ -1,4 +1,4 @@
-"""Runs single jobs on this machine, each in a workspace of its own."""
+"""Runs individual jobs on this machine, each in a separate workspace."""
 
 import json
 import platform
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 ENV_PASSED: Final = (
     *("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ", "USER", "LOGNAME", "SHELL"),
-    # How this machine reaches others: behind a proxy with certificates of its own no tool gets far without.
+    # Proxy and CA settings: behind a proxy with a private CA, most tools fail without them.
     *("http_proxy", "https_proxy", "no_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY"),
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
@@ -59,7 +59,7 @@ SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/b
 
 @dataclass(frozen=True, slots=True)
 class RunnerSettings:
-    """The settings for tasks on this machine. `env` is the part of this machine's environment that steps see."""
+    """The settings for tasks on this machine. `env` is the part of the host environment that steps inherit."""
 
     name: str = "coterie"
     env: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -72,15 +72,15 @@ class RunnerSettings:
     actions: ActionSources = field(default_factory=ActionSources)
     containers: Choice = "auto"
     niceness: int = 0
-    """The niceness of steps above that of this process."""
+    """The niceness increment of steps, relative to this process."""
     policy: Policy = EVERYTHING
     on_job: "Callable[[JobWork], None]" = lambda _: None
-    """Told of each job before its first step."""
+    """Called for each job before its first step."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobWork:
-    """One job to run, with all that belongs to it alone. `source` is the submitted tree as a tar file."""
+    """A job to run, with its per-job dependencies. `source` is the tar file of the submitted tree."""
 
     setting: Setting
     job: PlannedJob
@@ -96,7 +96,10 @@ _ENDED: Final[Mapping[Status, str]] = {"failure": "failed", "cancelled": "was ca
 
 
 class JobRunner:
-    """Runs jobs below `work_dir`; `leaves_large` is that of `Removal`, and `trial` what was found of isolation."""
+    """Runs jobs under `work_dir`.
+
+    `leaves_large` is passed on to the workspace cleanup. `probe_cache` stores the result of the isolation probe.
+    """
 
     def __init__(
         self, work_dir: Path, settings: RunnerSettings, leaves_large: bool = False, trial: KeptTrial | None = None
@@ -117,7 +120,10 @@ class JobRunner:
 
     @asynccontextmanager
     async def ready(self) -> AsyncGenerator[Isolation]:
-        """While it is open, jobs start a Python start sooner. Raises IsolationFailed."""
+        """Detect the isolation level and keep supervisors ready, which saves each job a Python startup.
+
+        Raise IsolationFailed if the required isolation is unavailable.
+        """
         async with self.supervisors.held():
             isolation = await self._find_isolation()
             async with self._removal.in_background(), trio.open_nursery() as nursery:
@@ -126,12 +132,12 @@ class JobRunner:
                 nursery.cancel_scope.cancel()
 
     async def clean(self) -> None:
-        """Removes what jobs of an earlier process left; what is large, once jobs are `ready`."""
+        """Remove the files that jobs of an earlier process left behind. Large ones are removed during `prepare`."""
         for leftover in self._work_dir.iterdir():
             await self._removal.remove_leftover(leftover)
 
     async def _find_isolation(self) -> Isolation:
-        """Finds the level of isolation that works here, once."""
+        """Return the available isolation level, detecting it on first use."""
         async with self._finding:
             if self._isolation is None:
                 settings = self.settings.isolation
@@ -142,7 +148,7 @@ class JobRunner:
         return self._isolation
 
     def setting(self, task: JobAttempt, submission: Submission) -> Setting:
-        """The facts that are fixed for the attempt that `task` stands for; `run` adds its workspace."""
+        """Return the configuration of the attempt `task`. `run` adds the workspace."""
         return Setting(
             task=task,
             submission=submission,
@@ -151,60 +157,64 @@ class JobRunner:
             base_env=self._env,
         )
 
-    async def run(self, work: JobWork) -> JobOutcome:
-        """Runs the steps; when it returns, or is cancelled, neither process nor file is left. Raises DiskFailed."""
+    async def run(self, request: JobWork) -> JobOutcome:
+        """Run the job. No process or file remains after it returns or is cancelled. Raise DiskFailed on disk errors."""
         with self._workspaces.one() as workspace:
-            store = GuardedArtifactStore(work.store, work.setting.masker)
-            return await self._run_in(replace(work, setting=replace(work.setting, workspace=workspace), store=store))
+            store = GuardedArtifactStore(request.store, request.setting.masker)
+            return await self._run_in(
+                replace(request, setting=replace(request.setting, workspace=workspace), store=store)
+            )
 
-    async def _run_in(self, work: JobWork) -> JobOutcome:
-        setting, workspace = work.setting, work.setting.workspace
+    async def _run_in(self, request: JobWork) -> JobOutcome:
+        config, workspace = request.setting, request.setting.workspace
         outcome = JobOutcome("cancelled")
         try:
             make_workspace(workspace)
-            (workspace.files / "event.json").write_text(json.dumps(setting.submission.payload), encoding="utf-8")
-            (workspace.files / NEEDS_FILE).write_text(json.dumps(needs_context(setting.task.needs)), encoding="utf-8")
-            outcome = await self._run_steps(work)
+            (workspace.files / "event.json").write_text(json.dumps(config.submission.payload), encoding="utf-8")
+            (workspace.files / NEEDS_FILE).write_text(json.dumps(needs_context(config.task.needs)), encoding="utf-8")
+            outcome = await self._run_steps(request)
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
         return outcome
 
-    async def _run_steps(self, work: JobWork) -> JobOutcome:
-        self.settings.on_job(work)
-        settings, log = self.settings, MaskedLog(work.log, work.setting.masker)
-        log.line(f"Job {work.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
+    async def _run_steps(self, request: JobWork) -> JobOutcome:
+        self.settings.on_job(request)
+        settings, log = self.settings, MaskedLog(request.log, request.setting.masker)
+        log.line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
         actions = ActionFinder(
             settings.actions,
-            work.setting.workspace,
+            request.setting.workspace,
             log.line,
             settings.policy,
-            work.source,
-            work.setting.submission.plan.file,
+            request.source,
+            request.setting.submission.plan.file,
         )
         isolation = await self._find_isolation()
-        if _may_ask_for_root(work.job, settings.actions):
+        if _may_ask_for_root(request.job, settings.actions):
             isolation = await self._machine.below(isolation, self.supervisors, self._work_dir, log.line)
         log.line(f"Isolation: {isolation}")
         if isolation.problem:
-            log.line(f"Not isolated: steps may do whatever the user may who runs coterie. Fix: {isolation.remedy}")
-        repository = work.setting.submission.git.get("repository", "")
-        env = furnish(work.setting.workspace, work.setting.base_env, isolation.confinement)
-        link_by_name(work.setting.workspace, repository)
-        work = replace(work, setting=replace(work.setting, base_env=env))
-        online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, work.job.labels)
-        confinement = isolation.of_job(work.setting.workspace, settings.job_limits, network=online)
+            log.line(
+                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
+            )
+        repository = request.setting.submission.git.get("repository", "")
+        env = furnish(request.setting.workspace, request.setting.base_env, isolation.confinement)
+        link_by_name(request.setting.workspace, repository)
+        request = replace(request, setting=replace(request.setting, base_env=env))
+        online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
+        confinement = isolation.of_job(request.setting.workspace, settings.job_limits, network=online)
         log.line(f"Network: {confinement.reach}")
         with (
-            ExchangeFolder(work.setting.workspace.files) as exchange,
-            self._groups.one(work.setting.workspace.root.name, settings.job_limits) as group,
+            ExchangeFolder(request.setting.workspace.files) as exchange,
+            self._groups.one(request.setting.workspace.root.name, settings.job_limits) as group,
         ):
             confinement = replace(confinement, groups=group.joins, events=group.events)
-            # The clients of a container engine keep to the job's room on the disk, and are trusted with all else.
-            of_engine = Confinement(folder=confinement.folder, limits=Limits(disk=settings.job_limits.disk))
+            # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
+            engine_confinement = Confinement(folder=confinement.folder, limits=Limits(disk=settings.job_limits.disk))
             setup = JobSetup(
                 repository=repository,
-                workspace=work.setting.workspace,
+                workspace=request.setting.workspace,
                 exchange=exchange,
                 write=log.line,
                 level=isolation.level,
@@ -214,11 +224,11 @@ class JobRunner:
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
-                _service_for(work, settings, partial(_open_port, processes), isolation.level) as service,
+                _service_for(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
                     setup,
-                    lambda: job_processes(self.supervisors, settings.grace, of_engine),
+                    lambda: job_processes(self.supervisors, settings.grace, engine_confinement),
                     partial(_open_port, processes),
                 ) as containers,
             ):
@@ -227,71 +237,75 @@ class JobRunner:
                     containers=containers,
                     exchange=exchange,
                     actions=actions,
-                    store=work.store,
+                    store=request.store,
                     service=service,
-                    source=work.source,
+                    source=request.source,
                     log=log,
-                    report=work.report,
-                    on_step=work.on_step,
-                    cancellation=work.cancellation,
+                    report=request.report,
+                    on_step=request.on_step,
+                    cancellation=request.cancellation,
                     causes=known_causes(confinement),
                 )
-                outcome = await JobRun(work.setting, work.job, tools, settings.limits).run()
+                outcome = await JobRun(request.setting, request.job, tools, settings.limits).run()
         if self._trial is not None and self._isolation is not None and not self._isolation.refused:
             self._trial.keep(self._isolation.confinement)
-        outcome.reason = work.setting.masker.mask(outcome.reason)
+        outcome.reason = request.setting.masker.mask(outcome.reason)
         if processes.orphans_killed:
-            log.line(f"Killed {processes.orphans_killed} processes that the steps had left running.")
+            log.line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
 
 
 def _may_ask_for_root(job: PlannedJob, sources: ActionSources) -> bool:
-    """Does a step name a program that needs root, or run a script, an action or a runner that may do so?"""
+    """Return whether a step names a program that needs root, or runs a script, action or runner that might."""
     scripts = (step.run for step in job.steps if step.run)
     actions = (step.uses for step in job.steps if step.uses)
     return any(map(_OF_ROOT.search, scripts)) or any(
-        is_program(each, sources) or each.startswith("coterie/runner@") for each in actions
+        is_program(action, sources) or action.startswith("coterie/runner@") for action in actions
     )
 
 
-async def _open_port(processes: JobProcesses, port: int, at: int = 0) -> None:
+async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:
     try:
-        await processes.open_port(port, at)
+        await processes.open_port(port, job_port)
     except CannotStart as error:
         raise JobStepFailed(str(error)) from None
 
 
 def _service_for(
-    work: JobWork, settings: RunnerSettings, open_port: Callable[[int], Awaitable[None]], level: str
+    request: JobWork, settings: RunnerSettings, open_port: Callable[[int], Awaitable[None]], level: str
 ) -> "AbstractAsyncContextManager[ToolkitService | None]":
-    """Its folder lies beside the workspace: a job fills it by way of the service alone. Only actions can ask for it.
+    """Return the context manager of the toolkit service, or a null context if no action can use the service.
 
-    The job's limit of disk counts there once more, for uploads.
+    Its directory is next to the workspace, so the job can write to it only through the service. Uploads have a separate
+    quota equal to the job's disk limit.
     """
-    if not any(step.uses and is_program(step.uses, settings.actions) for step in work.job.steps):
+    if not any(step.uses and is_program(step.uses, settings.actions) for step in request.job.steps):
         return nullcontext()
     from coterie.runner.caches import scopes_of
     from coterie.runner.service import ToolkitService, reachable_address
     from coterie.runner.service.storage import UPLOAD_BYTES_MAX
 
-    setting = work.setting
-    folder = setting.workspace.root.with_suffix(".service")
-    scopes = scopes_of(setting.submission)
+    config = request.setting
+    directory = config.workspace.root.with_suffix(".service")
+    scopes = scopes_of(config.submission)
     bytes_max = settings.job_limits.disk or UPLOAD_BYTES_MAX
-    task = setting.task
+    task = config.task
     return ToolkitService(
-        *(work.store, folder, task.run, task.task, scopes, bytes_max, open_port),
-        is_secret=setting.masker.holds,
+        *(request.store, directory, task.run, task.task, scopes, bytes_max, open_port),
+        is_secret=config.masker.holds,
         address=reachable_address(level),
     ).opened()
 
 
-def skipped(setting: Setting, job: PlannedJob, cancelled: bool = False) -> JobOutcome | None:
-    """The outcome of a job that is not to run, None for one that is; `cancelled` tells of the run around it."""
-    needs = setting.task.needs
-    results: dict[str, Status] = {**setting.task.ancestors, **{key: need.result for key, need in needs.items()}}
+def skipped(config: Setting, job: PlannedJob, cancelled: bool = False) -> JobOutcome | None:
+    """Evaluate a job's `if`. Return None if the job should run, otherwise its outcome.
+
+    `cancelled` indicates whether the run has been cancelled.
+    """
+    needs = config.task.needs
+    results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
     try:
-        decision = decide(job.if_, condition_contexts(setting, job.job), needs_functions(results, cancelled))
+        decision = decide(job.if_, condition_contexts(config, job.job), needs_functions(results, cancelled))
     except ExpressionError as error:
         return JobOutcome("failure", f"if: {error}")
     if decision.holds:
@@ -301,5 +315,5 @@ def skipped(setting: Setting, job: PlannedJob, cancelled: bool = False) -> JobOu
 
 
 def passed_environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """The part of the daemon's own environment that steps may see."""
+    """Return the part of the daemon's environment that steps inherit."""
     return {"PATH": SEARCH_PATH, **{name: environ[name] for name in ENV_PASSED if name in environ}}

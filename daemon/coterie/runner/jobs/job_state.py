@@ -1,4 +1,4 @@
-"""The state that the steps of one job read and change, at whatever depth of composite actions they stand."""
+"""The state that all steps of one job share, including steps nested in composite actions."""
 
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
@@ -36,9 +36,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class JobTools:
-    """The tools of a job. `source` is the submitted tree as a tar file; `report` is called with each step as
-    it begins, `on_step` when it has ended; `service` is what GitHub's toolkit speaks to, where there are actions. For
-    `causes` see known_causes."""
+    """The resources that a job's steps use.
+
+    `source` is the tar file of the submitted tree. `report` is called when a step starts, and `on_step` when it
+    finishes. `service` serves GitHub's toolkit, if the job has actions that may use it. `failure_hints` maps known
+    error messages to explanations.
+    """
 
     processes: JobProcesses
     exchange: ExchangeFolder
@@ -55,69 +58,72 @@ class JobTools:
 
 
 class JobState:
-    """The state of a job while it runs."""
+    """The state of a running job."""
 
-    def __init__(self, setting: Setting, job: PlannedJob, tools: JobTools) -> None:
-        self.setting = setting
-        self.tools = tools
-        self.exchange = tools.exchange
-        self.masker = setting.masker
+    def __init__(self, config: Setting, job: PlannedJob, resources: JobTools) -> None:
+        self.setting = config
+        self.tools = resources
+        self.exchange = resources.exchange
+        self.masker = config.masker
         self.matchers = ProblemMatchers()
-        self.hashes = FileHashes(setting.workspace.source)
-        self.contexts = job_contexts(setting, job)
+        self.hashes = FileHashes(config.workspace.source)
+        self.contexts = job_contexts(config, job)
         self.env: dict[str, str] = {}
         self.progress: Progress = "success"
         self.reason = ""
         self.nodes: dict[int, str] = {}
-        """The Node.js of this machine for actions, by the major version that they are written for."""
+        """The Node.js executable for each major version that an action targets."""
         self.begun: list[StepUse] = []
-        """The actions of the job's own steps in the order in which they began: their `post` is run in reverse."""
+        """The job's top-level action steps in start order. Their `post` stages run in reverse order."""
         self.background: BackgroundSteps
-        """The steps in the background; it is there while steps run."""
+        """The job's background steps. Set only while steps are running."""
         self._path: list[str] = []
-        self._defaults = _settable(default_variables(setting))
-        self._fixed = _settable(fixed_variables(setting, job.job))
+        self._defaults = _settable(default_variables(config))
+        self._fixed = _settable(fixed_variables(config, job.job))
         self._running: dict[trio.CancelScope, Callable[[], bool]] = {}
         self._count = 0
 
     def next_number(self) -> int:
-        """A number that no other step of the job has, for the names of its files."""
+        """Return a number that is unique within the job, for naming a step's files."""
         self._count += 1
         return self._count
 
     def write(self, line: str) -> None:
-        """Adds a line to the log, which hides secrets."""
+        """Write a line to the job's log, with secrets masked."""
         self.tools.log.line(line)
 
     def error(self, message: str) -> None:
-        """Writes an error into the log."""
+        """Write an error to the job's log."""
         for line in message.splitlines():
             self.write(f"##[error]{line}")
 
     def functions(self, status: Progress | None) -> dict[str, Function]:
-        """The functions that depend on the job's state; `status` is the composite action's, None without one."""
+        """Return the expression functions that depend on the job's state.
+
+        `status` is the status of the enclosing composite action, or None at the top level.
+        """
         if status is None or self.progress == "cancelled":
             status = self.progress
         return {**status_functions(status), "hashFiles": self.hashes.function}
 
     async def run(self, command: JobCommand, listener: Listener) -> Exit:
-        """Runs a command of a step: in the job's container, if it has one."""
+        """Run a step's command, in the job container if there is one."""
         container = self.tools.containers.job
         return await (self.tools.processes if container is None else container).run(command, listener)
 
     def variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
-        """The complete environment of a step's process."""
+        """Return the complete environment of a step's process."""
         container = self.tools.containers.job
         if container is None:
             return self.host_variables(env, github)
         return self._with_path({**container.variables, **self.container_variables(env, github)})
 
     def host_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
-        """The environment of a process on this machine."""
+        """Return the environment of a process on the host."""
         return self._with_path({**self._defaults, **_settable(env), **self._fixed, **github})
 
     def container_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
-        """The variables that a container gets beside its own."""
+        """Return the variables to add to a container's base environment."""
         fixed = {name: value for name, value in self._fixed.items() if name not in OF_MACHINE}
         return {**_settable(env), **fixed, **github}
 
@@ -126,27 +132,27 @@ class JobState:
         return variables
 
     def take(self, effects: StepEffects) -> None:
-        """Applies the values that a step wrote for those after it."""
+        """Apply a step's environment and PATH changes for later steps."""
         self.env.update(effects.env)
         self._path = with_path_added(self._path, effects.path)
 
     def fail(self, reason: str) -> None:
-        """The job has failed, if it had not before."""
+        """Mark the job as failed, unless it has already failed or been cancelled."""
         if self.progress == "success":
             self.progress, self.reason = "failure", self.masker.mask(reason.partition("\n")[0])
 
     def cancel(self, reason: str) -> None:
-        """Cancels the job: from now on only steps that ask for cancelled() or always() run, or go on running."""
+        """Cancel the job. Only steps whose condition still holds, such as `always()`, continue or start."""
         self.progress, self.reason = "cancelled", reason
-        for scope, is_wanted in tuple(self._running.items()):
-            if not is_wanted():
+        for scope, should_continue in tuple(self._running.items()):
+            if not should_continue():
                 scope.cancel()
 
     @contextmanager
-    def stoppable(self, is_wanted: Callable[[], bool]) -> Generator[trio.CancelScope]:
-        """Stops the work inside when the job is cancelled, unless it is still wanted then."""
+    def stoppable(self, should_continue: Callable[[], bool]) -> Generator[trio.CancelScope]:
+        """Interrupt the block when the job is cancelled, unless `should_continue` returns True at that point."""
         with trio.CancelScope() as scope:
-            self._running[scope] = lambda: _holds(is_wanted)
+            self._running[scope] = lambda: _holds(should_continue)
             try:
                 yield scope
             finally:
@@ -154,21 +160,21 @@ class JobState:
 
 
 def _settable(variables: Mapping[str, str]) -> dict[str, str]:
-    """The variables that a process can be given."""
+    """Drop variables with invalid names, and remove NUL characters from values."""
     return {name: value.replace("\0", "") for name, value in variables.items() if name and "=" not in name}
 
 
-def _holds(is_wanted: Callable[[], bool]) -> bool:
+def _holds(should_continue: Callable[[], bool]) -> bool:
     try:
-        return is_wanted()
+        return should_continue()
     except ExpressionError:
         return False
 
 
 class GuardedArtifactStore:
-    """The artifact store of one job (ports.tasks.ArtifactStore), whose `masker` knows its secrets.
+    """Wraps a job's artifact store (ports.tasks.ArtifactStore) to reject names and keys that contain secrets.
 
-    It keeps nothing under a name with a secret in it: names are told to the whole coterie.
+    Artifact names and cache keys are visible to the whole coterie.
     """
 
     def __init__(self, store: ArtifactStore, masker: Masker) -> None:
@@ -176,43 +182,39 @@ class GuardedArtifactStore:
         self._masker = masker
 
     def artifacts(self) -> tuple[Artifact, ...]:
-        """See ArtifactStore."""
         return self._store.artifacts()
 
     def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        """See ArtifactStore."""
         return self._store.artifacts_of(run)
 
     def is_taken(self, name: str) -> bool:
-        """See ArtifactStore."""
         return self._store.is_taken(name)
 
     def keep_artifact(self, artifact: Artifact) -> None:
-        """See ArtifactStore. Raises UserError for a name with a secret, too."""
-        self._check("the name of the artifact", artifact.name)
+        """Store an artifact. Raise UserError if its name contains a secret."""
+        self._check("the artifact name", artifact.name)
         self._store.keep_artifact(artifact)
 
     def drop_artifact(self, name: str) -> None:
-        """See ArtifactStore."""
         self._store.drop_artifact(name)
 
     def caches(self) -> Iterable[Cache]:
-        """See ArtifactStore."""
         return self._store.caches()
 
     def keep_cache(self, cache: Cache) -> None:
-        """See ArtifactStore. Raises UserError for a key with a secret, too."""
-        self._check("the key of the cache", cache.key)
+        """Store a cache. Raise UserError if its key contains a secret."""
+        self._check("the cache key", cache.key)
         self._store.keep_cache(cache)
 
     def put_file(self, path: Path) -> Cid:
-        """See ArtifactStore."""
         return self._store.put_file(path)
 
     async def bring(self, blob: Cid) -> Path:
-        """See ArtifactStore."""
         return await self._store.bring(blob)
 
-    def _check(self, what: str, text: str) -> None:
+    def _check(self, description: str, text: str) -> None:
         if self._masker.holds(text):
-            raise UserError(f"{what} holds a secret, and all members would see it", "take a hash of it instead")
+            raise UserError(
+                f"{description} contains a secret, which would be visible to all members",
+                "use a hash of the secret instead",
+            )

@@ -1,1 +1,1 @@
-"""Takes in what steps print: commands, annotations and problems. Hides secrets, and keeps logs and records."""
+"""Processes step output: workflow commands, annotations, problem matchers, secret masking, logs and step records."""

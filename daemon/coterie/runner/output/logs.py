@@ -1,6 +1,6 @@
-"""The output of attempts: one file each, `logs/<run>/<digest of task>-<attempt>.log`, every line with its time.
+"""Stores one log file per attempt, `logs/<run>/<digest of task>-<attempt>.log`, with a timestamp on each line.
 
-Only one process writes: the daemon that holds the data directory.
+The only writer is the daemon that holds the data directory.
 """
 
 import hashlib
@@ -20,11 +20,11 @@ from coterie_protocols.errors import NotFound
 
 READ_BYTES = 64 * 1024
 OPEN_WAIT_S = 10.0
-"""The time that a follower waits for a missing log: an attempt is known a moment before it writes."""
+"""How long a follower waits for a missing log, since an attempt is announced shortly before its log is opened."""
 
 
 class FileLogs:
-    """Logs below `directory`, each at most `log_bytes_max` long. `wall_ms` gives Unix milliseconds."""
+    """Log files under `directory`, each limited to `log_bytes_max`. `wall_ms` returns Unix milliseconds."""
 
     def __init__(self, directory: Path, log_bytes_max: int, wall_ms: Callable[[], int]) -> None:
         self._directory = directory
@@ -35,7 +35,7 @@ class FileLogs:
 
     @asynccontextmanager
     async def open(self, run: RunId, task: str, attempt: int) -> AsyncGenerator[LogFile]:
-        """A new log; leaving the context closes it. Raises DiskFailed, at the latest when it is closed."""
+        """Create a log and close it on exit. Raise DiskFailed on write errors, at the latest on exit."""
         path = self._path(run, task, attempt)
         with disk_errors(path):
             log = self._open[path] = open_log(path, self._log_bytes_max, self._wall_ms)
@@ -49,16 +49,16 @@ class FileLogs:
                 log.close()
 
     def finished(self, run: RunId, task: str, attempt: int) -> Path | None:
-        """The file of a closed log."""
+        """Return the path of a closed log, or None if the log is open or missing."""
         path = self._path(run, task, attempt)
         return path if path not in self._open and path.is_file() else None
 
     def runs(self) -> list[RunId]:
-        """The runs of whose attempts files are here."""
+        """Return the runs that have log files on this machine."""
         return [RunId(name) for name in os.listdir(self._directory)] if self._directory.exists() else []
 
     def forget(self, run: RunId, task: str, attempt: int) -> list[str]:
-        """Removes the file of a closed log, and tells its name here. Raises DiskFailed."""
+        """Delete a closed log and return a list of the deleted relative paths. Raise DiskFailed on failure."""
         path = self.finished(run, task, attempt)
         if path is None:
             return []
@@ -68,19 +68,22 @@ class FileLogs:
         return [f"{run}/{path.name}"]
 
     def forget_old(self, since_s: float, until_s: float) -> list[str]:
-        """Removes files that were last written to between two Unix times, and tells their names. Raises DiskFailed."""
+        """Delete the logs last modified between two Unix times and return their relative paths. Raise DiskFailed."""
         removed: list[str] = []
         with disk_errors(self._directory):
-            for folder in map(self._directory.joinpath, self.runs()):
-                for path in folder.glob("*.log"):
+            for directory in map(self._directory.joinpath, self.runs()):
+                for path in directory.glob("*.log"):
                     if path not in self._open and since_s <= path.stat().st_mtime < until_s:
                         path.unlink()
-                        removed.append(f"{folder.name}/{path.name}")
-                _remove_if_empty(folder)
+                        removed.append(f"{directory.name}/{path.name}")
+                _remove_if_empty(directory)
         return removed
 
     async def read(self, run: RunId, task: str, attempt: int, offset: int, follow: bool) -> AsyncGenerator[bytes]:
-        """The bytes from `offset` on, or the last so many; with `follow`, until the log is closed. Raises NotFound."""
+        """Yield the log from `offset`, which counts from the end if negative. Raise NotFound if it is missing.
+
+        With `follow`, continue until the log is closed.
+        """
         path = self._path(run, task, attempt)
         if follow:
             with trio.move_on_after(OPEN_WAIT_S):
@@ -88,43 +91,42 @@ class FileLogs:
                     await self._opened.wait()
         live = self._open.get(path)
         if not path.is_file():
-            raise NotFound(f"no log of {task}, attempt {attempt}, on this peer")
+            raise NotFound(f"no log for attempt {attempt} of {task} on this peer")
         with path.open("rb", buffering=0) as file:
             file.seek(place_in(path.stat().st_size, offset))
             while True:
-                # Taken before the read: what is written after it sets the event.
-                more = live.changed if live is not None else None
+                # Get the event before reading, so that any later write sets it.
+                changed = live.changed if live is not None else None
                 closed = live is None or live.closed
                 if live is not None:
                     live.flush()
                 if chunk := file.read(READ_BYTES):
                     yield chunk
                     await trio.lowlevel.checkpoint()
-                elif closed or not follow or more is None:
+                elif closed or not follow or changed is None:
                     return
                 else:
-                    await more.wait()
+                    await changed.wait()
 
     def _path(self, run: RunId, task: str, attempt: int) -> Path:
-        # Ids of runs are CIDs, yet they may come from a request: nothing in them may name another folder.
+        # Run IDs are CIDs, but may come from a request, so guard against path traversal.
         if not run.isalnum() or not run.isascii():
             raise NotFound(f"no run {run!r}")
         digest = hashlib.sha256(task.encode()).hexdigest()[:16]
         return self._directory / run / f"{digest}-{attempt}.log"
 
 
-def _remove_if_empty(folder: Path) -> None:
-    with suppress(OSError):  # it is not
-        folder.rmdir()
+def _remove_if_empty(directory: Path) -> None:
+    with suppress(OSError):  # not empty
+        directory.rmdir()
 
 
 class JobLog:
-    """Names the job before each line, as `build | text` (ports.tasks.LogWriter)."""
+    """Prefixes each line with the job's ID, as in `build | text` (ports.tasks.LogWriter)."""
 
     def __init__(self, log: LogWriter, job: str) -> None:
         self._log = log
         self._prefix = f"{job} | "
 
     def line(self, text: str) -> None:
-        """Adds a line with the present time."""
         self._log.line(self._prefix + text.replace("\n", f"\n{self._prefix}"))

@@ -1,8 +1,8 @@
-"""The forms in which a secret can turn up in a log: as it is, and as shells, JSON, URLs, XML and base64 write it.
+"""The encodings in which a secret can appear in a log: verbatim, shell-quoted, JSON, URL, XML and base64.
 
-Source: actions/runner, src/Runner.Common/HostContext.cs and src/Sdk/DTLogging/Logging/ValueEncoders.cs. Beyond these:
-base64 in the middle of a longer text, in rows, and in the alphabet of URLs; quotes as `set -x` shows them; JSON of
-programs that escape more than they must, and within JSON; URLs by other languages; Python's `repr`; bash's `%q`; hex.
+Source: actions/runner, src/Runner.Common/HostContext.cs and src/Sdk/DTLogging/Logging/ValueEncoders.cs. Additional
+encodings: base64 that is embedded in longer data, line-wrapped or URL-safe; `set -x` quoting; over-escaped and nested
+JSON; the URL encodings of other languages; Python's `repr`; bash's `%q`; and hex.
 """
 
 import json
@@ -16,7 +16,7 @@ from urllib.parse import quote, quote_plus
 POWERSHELL_CHARS_MIN: Final = 6
 QUOTED_CHARS_MIN: Final = 8
 ROWS: Final = (76, 64)
-"""The lengths of lines of `base64` and `openssl base64`."""
+"""The line widths of `base64` and `openssl base64`."""
 ROW_CHARS_MIN: Final = 8
 URL_UNQUOTED: Final = ("", "/", "!'()*", ";,/?:@&=+$#!'()*")
 """The characters that .NET, Python's `quote`, JavaScript's `encodeURIComponent` and `encodeURI` do not escape."""
@@ -26,7 +26,7 @@ _URL_ALPHABET: Final = str.maketrans("+/", "-_")
 
 
 class Margin(NamedTuple):
-    """The number of characters before and after a spelling that hold a part of the secret too."""
+    """The number of characters before and after an encoded value that also contain bits of the secret."""
 
     before: int = 0
     after: int = 0
@@ -36,8 +36,8 @@ NO_MARGIN: Final = Margin()
 
 
 def spellings(value: str) -> Iterator[tuple[str, Margin]]:
-    """Every form of one value, none of them empty, some more than once."""
-    is_plain = value.isascii() and value.isalnum()  # then nobody quotes any of it
+    """Yield every non-empty encoding of `value`. The result may contain duplicates."""
+    is_plain = value.isascii() and value.isalnum()  # alphanumeric values are never escaped
     for text in chain((value,), _powershell(value), () if is_plain else _escaped(value), _hex(value)):
         if text:
             yield text, NO_MARGIN
@@ -49,7 +49,7 @@ def spellings(value: str) -> Iterator[tuple[str, Margin]]:
 
 
 def _escaped(value: str) -> Iterator[str]:
-    import html  # its list of all entities takes longer to load than many a job, and many have no secrets
+    import html  # lazy: its entity table is slow to load, and many jobs have no secrets
 
     yield value.replace('"', '\\"')
     yield value.replace("'", "''")
@@ -81,10 +81,10 @@ def _hex(value: str) -> Iterator[str]:
 
 
 def _powershell(value: str) -> Iterator[str]:
-    """The parts between which PowerShell puts colours when it tells that a command with an `&` failed."""
+    """Yield the parts that PowerShell separates with color codes when it reports a failed command that contains `&`."""
     before, sign, after = value.partition("&+")
     if sign:
-        after = after[1:]  # the letter that gets the colour
+        after = after[1:]  # the highlighted character
     else:
         before, sign, after = value.rpartition("&")
     if sign:
@@ -92,16 +92,16 @@ def _powershell(value: str) -> Iterator[str]:
 
 
 def _base64(data: bytes) -> Iterator[tuple[str, Margin]]:
-    """Base64 depends on where in groups of three bytes the value begins, and its last group on what follows it."""
+    """Yield the base64 encodings for all three byte alignments. The last group also depends on the following data."""
     for shift in range(3):
-        rest = data[shift:] or data
-        text, left = b64encode(rest).decode(), len(rest) % 3
-        # n bytes of a neighbouring group are in n + 1 of its characters.
-        before, after = shift and shift + 1, left and left + 1
+        shifted = data[shift:] or data
+        text, remainder = b64encode(shifted).decode(), len(shifted) % 3
+        # n bytes in a neighboring group affect n + 1 of its characters.
+        before, after = shift and shift + 1, remainder and remainder + 1
         yield text, Margin(before)
-        yield text[: len(rest) // 3 * 4], Margin(before, after)
-    text, left = b64encode(data).decode()[: len(data) // 3 * 4], len(data) % 3
+        yield text[: len(shifted) // 3 * 4], Margin(before, after)
+    text, remainder = b64encode(data).decode()[: len(data) // 3 * 4], len(data) % 3
     for width in ROWS:
         for start in range(0, len(text) - ROW_CHARS_MIN + 1, width):
             is_last = start + width >= len(text)
-            yield text[start : start + width], Margin(0, left + 1) if left and is_last else NO_MARGIN
+            yield text[start : start + width], Margin(0, remainder + 1) if remainder and is_last else NO_MARGIN

@@ -1,8 +1,8 @@
-"""Values that must never be stored or sent: each is replaced by `***` before a line leaves the runner.
+"""Secret masking: each secret is replaced by `***` before a line leaves the runner.
 
-Where masks overlap, all that any of them covers is hidden, as GitHub's SecretMasker does. Colours and control
-characters within a value hide it from nobody, since no terminal shows them. An automaton finds where a value may begin,
-whatever their number; then the value itself is compared.
+Overlapping matches are merged, as in GitHub's SecretMasker. Color codes and control characters inside a secret do not
+prevent a match, because terminals do not display them. An Aho-Corasick automaton finds candidate positions regardless
+of the number of secrets, and the full value is then compared.
 """
 
 import re
@@ -20,32 +20,32 @@ from coterie.ports.tasks import LogWriter
 from coterie.runner.output.mask_spellings import Margin, spellings
 
 MASKS_MAX: Final = 200_000
-"""All spellings counted: a private key of 50 lines has about 500. Who tells more sees nothing but stars."""
+"""The maximum number of encodings; a 50-line private key has about 500. Beyond this, all output is masked."""
 START_CHARS: Final = 16
-"""The beginning of a value that the automaton looks for: with whole values it would grow as large as they are."""
+"""The length of the prefixes in the automaton. Indexing whole values would make it as large as the secrets."""
 COMPARED_CHARS_MAX: Final = 64 * 1024 * 1024
-"""A text that would take longer to look through is hidden whole: about 10 ms."""
+"""The comparison budget for one text, about 10 ms. A text that exceeds it is masked entirely."""
 SPELLED_CHARS_MAX: Final = 256 * 1024 * 1024
-"""The length of all spellings: the secrets of GitHub have 48 KiB at most."""
+"""The maximum total length of all encodings. A GitHub secret is at most 48 KiB."""
 STARTS_MAX: Final = 4_000
-"""The beginnings in one automaton: it is built in some milliseconds."""
+"""The maximum number of prefixes in one automaton, so that it is built in a few milliseconds."""
 _STARS: Final = "***"
 _NO_MORE: Final = object()
 _NO_COLOUR: Final = "\x1b[0m"
 _UNSEEN: Final = re.compile(f"{COMMANDS}|{DIRECTIONS}")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
-"""With what each of the unseen begins: much faster to find in a text that has none."""
+"""The first character of each invisible sequence. Used as a fast precheck."""
 _BRACKETS: Final = re.compile(r"[{}\[\]()]{0,2},?")
 
 Range = tuple[int, int]
 
 
 class Masker:
-    """Replaces the values it was told, in all of their spellings, and each line of one with several."""
+    """Masks the registered values in all of their encodings, and each line of a multi-line value."""
 
     def __init__(self, values: Iterable[str] = ()) -> None:
         self._told = deque(values)
-        self._lock = Lock()  # some of what a job logs comes from threads
+        self._lock = Lock()  # jobs also log from threads
         self._learning: Iterator[None] = iter(())
         self._margins: dict[str, Margin] = {}
         self._by_start: dict[str, list[str]] = {}
@@ -54,11 +54,14 @@ class Masker:
         self._spelled_chars = 0
 
     def add(self, value: str) -> None:
-        """Masks `value` from now on."""
+        """Mask `value` from now on."""
         self._told.append(value)
 
     def learn(self) -> bool:
-        """Does a small part of the work that new values are; False if none is left. What is asked does the rest."""
+        """Do a small amount of indexing for new values, and return whether any work remains.
+
+        Queries complete the remaining work on demand.
+        """
         if not self._told:
             return False
         with self._lock:
@@ -68,61 +71,61 @@ class Masker:
 
     @property
     def reach(self) -> int:
-        """The length of the longest text that is hidden as one."""
+        """The length of the longest span that a single match can mask."""
         self._learn_all()
         return self._reach
 
     def mask(self, text: str) -> str:
-        """The text without any of the values."""
+        """Return `text` with all secrets replaced by `***`."""
         if not self._margins and not self._told:
             return text
         ranges = self._ranges(text)
         if not ranges:
             return text
         parts: list[str] = []
-        at = 0
+        position = 0
         for start, end in ranges:
-            parts += (text[at:start], _STARS, _NO_COLOUR if "\x1b" in text[start:end] else "")
-            at = end
-        return "".join((*parts, text[at:]))
+            parts += (text[position:start], _STARS, _NO_COLOUR if "\x1b" in text[start:end] else "")
+            position = end
+        return "".join((*parts, text[position:]))
 
     def holds(self, text: str) -> bool:
-        """Does the text hold one of the values?"""
+        """Return whether `text` contains a secret."""
         if not self._margins and not self._told:
             return False
         return bool(self._ranges(text))
 
     def cut(self, text: str, at: int) -> int:
-        """Finds the place at `at` or near it to cut a text that goes on: a hidden part stays in one piece."""
+        """Return a position at or near `at` where `text` can be split without dividing a secret."""
         for start, end in self._ranges(text[: at + self.reach]):
             if start < at < end:
                 return start or end
         return at
 
     def _ranges(self, text: str) -> list[Range]:
-        """The ranges to hide, in order; those that touch are one."""
+        """Return the sorted ranges to mask, with adjacent ranges merged."""
         self._learn_all()
         if self._is_full():
             return [(0, len(text))] if text else []
         ranges = self._found(text)
         if _CONTROL.search(text) is None:
             return ranges
-        shown = _Shown(text)
-        return _merged((*ranges, *map(shown.written, self._found(shown.text))))
+        visible = _Shown(text)
+        return _merged((*ranges, *map(visible.written, self._found(visible.text))))
 
     def _found(self, text: str) -> list[Range]:
-        found = [place for finder in self._finders for place in finder.find(text)]
-        return self._compared(text, sorted(found)) if found else []
+        candidates = [candidate for finder in self._finders for candidate in finder.find(text)]
+        return self._compared(text, sorted(candidates)) if candidates else []
 
-    def _compared(self, text: str, found: list[tuple[int, str]]) -> list[Range]:
+    def _compared(self, text: str, candidates: list[tuple[int, str]]) -> list[Range]:
         merged: list[Range] = []
         compared = 0
-        for at, start in found:
-            for value in self._by_start[start]:
+        for position, prefix in candidates:
+            for value in self._by_start[prefix]:
                 compared += len(value)
-                if text.startswith(value, at):
+                if text.startswith(value, position):
                     before, after = self._margins[value]
-                    _merge(merged, max(at - before, 0), min(at + len(value) + after, len(text)))
+                    _merge(merged, max(position - before, 0), min(position + len(value) + after, len(text)))
             if compared > COMPARED_CHARS_MAX:
                 return [(0, len(text))]
         return merged
@@ -131,98 +134,98 @@ class Masker:
         return len(self._margins) > MASKS_MAX or self._spelled_chars > SPELLED_CHARS_MAX
 
     def _learn_all(self) -> None:
-        """Most maskers are never asked anything, so that values wait until then."""
+        """Index all pending values. Indexing is deferred because most maskers are never queried."""
         while self.learn():
             pass
 
     def _learn(self, value: str) -> Iterator[None]:
-        """Spells out a value, and looks for it from then on."""
-        starts: list[str] = []
+        """Index all encodings of a value, yielding after each one."""
+        prefixes: list[str] = []
         for text, margin in chain.from_iterable(spellings(_sound(part)) for part in _parts(value)):
             if self._is_full():
                 break
-            starts += self._add(text, margin)
-            if len(starts) >= STARTS_MAX:
-                self._look_for(starts)
-                starts = []
+            prefixes += self._add(text, margin)
+            if len(prefixes) >= STARTS_MAX:
+                self._look_for(prefixes)
+                prefixes = []
             yield
-        if starts:
-            self._look_for(starts)
+        if prefixes:
+            self._look_for(prefixes)
         self._told.popleft()
 
     def _add(self, text: str, margin: Margin) -> Iterator[str]:
-        """Notes a spelling; tells its beginning if that was not looked for before."""
-        start, known = text[:START_CHARS], self._margins.get(text)
-        if known is None:
+        """Register an encoding, and yield its prefix if the prefix is new."""
+        prefix, existing_margin = text[:START_CHARS], self._margins.get(text)
+        if existing_margin is None:
             self._spelled_chars += len(text)
-            if start not in self._by_start:
-                yield start
-            self._by_start.setdefault(start, []).append(text)
+            if prefix not in self._by_start:
+                yield prefix
+            self._by_start.setdefault(prefix, []).append(text)
         else:
-            margin = Margin(*map(max, known, margin))
+            margin = Margin(*map(max, existing_margin, margin))
         self._margins[text] = margin
         self._reach = max(self._reach, len(text) + sum(margin))
 
-    def _look_for(self, starts: list[str]) -> None:
-        """Adds an automaton. It takes in smaller ones, so that there are few, and each is seldom built anew."""
+    def _look_for(self, prefixes: list[str]) -> None:
+        """Add an automaton, merging smaller ones into it so that there are few and each is rarely rebuilt."""
         finders = list(self._finders)
-        while finders and len(finders[-1].starts) <= min(2 * len(starts), STARTS_MAX - len(starts)):
-            starts = [*finders.pop().starts, *starts]
-        self._finders = [*finders, _Finder(starts)]
+        while finders and len(finders[-1].starts) <= min(2 * len(prefixes), STARTS_MAX - len(prefixes)):
+            prefixes = [*finders.pop().starts, *prefixes]
+        self._finders = [*finders, _Finder(prefixes)]
 
 
 def _parts(value: str) -> Iterator[str]:
-    """The value, and each of its lines, without the blanks around them too, as written and as shown.
+    """Yield the value, its stripped form and its stripped lines, each with and without invisible characters.
 
-    A line with nothing but a bracket, as in the JSON of a service account's key, tells no secret: hidden, it would take
-    along every object in the log and in the outputs.
+    Lines with only brackets, as in a JSON service account key, are skipped. They reveal nothing, and masking them would
+    affect every JSON object in the log and in the outputs.
     """
-    known: set[str] = set()
+    seen: set[str] = set()
     lines = (line for line in map(str.strip, value.splitlines()) if not _BRACKETS.fullmatch(line))
     for line in chain((value, value.strip()), lines):
         for part in (line, _UNSEEN.sub("", line)):
-            if part.strip() and part not in known:
-                known.add(part)
+            if part.strip() and part not in seen:
+                seen.add(part)
                 yield part
 
 
 class _Shown:
-    """The characters of a text that a terminal shows, and their places in it."""
+    """The characters of a text that a terminal displays, with a mapping back to their original positions."""
 
-    def __init__(self, written: str) -> None:
+    def __init__(self, original: str) -> None:
         parts: list[str] = []
         self._starts, self._skipped = [0], [0]
-        at = length = 0
-        for found in _UNSEEN.finditer(written):
-            parts.append(written[at : found.start()])
-            length += found.start() - at
-            at = found.end()
+        position = length = 0
+        for match in _UNSEEN.finditer(original):
+            parts.append(original[position : match.start()])
+            length += match.start() - position
+            position = match.end()
             self._starts.append(length)
-            self._skipped.append(at - length)
-        self.text = "".join((*parts, written[at:]))
+            self._skipped.append(position - length)
+        self.text = "".join((*parts, original[position:]))
 
-    def written(self, shown: Range) -> Range:
-        """The range of the whole text for one of the shown."""
-        return self._place(shown[0]), self._place(shown[1] - 1) + 1
+    def written(self, visible_range: Range) -> Range:
+        """Map a range in the visible text to a range in the original text."""
+        return self._place(visible_range[0]), self._place(visible_range[1] - 1) + 1
 
-    def _place(self, at: int) -> int:
-        return at + self._skipped[bisect_right(self._starts, at) - 1]
+    def _place(self, position: int) -> int:
+        return position + self._skipped[bisect_right(self._starts, position) - 1]
 
 
 class _Finder:
-    """Finds where one of the texts `starts` stands."""
+    """Finds all occurrences of a set of prefixes."""
 
-    def __init__(self, starts: Sequence[str]) -> None:
-        self.starts = starts
-        self._automaton = AhoCorasick(starts)
+    def __init__(self, prefixes: Sequence[str]) -> None:
+        self.starts = prefixes
+        self._automaton = AhoCorasick(prefixes)
 
     def find(self, text: str) -> list[tuple[int, str]]:
-        """Each place with what begins there."""
+        """Return the position and prefix of each occurrence."""
         try:
-            found = self._automaton.find_matches_as_indexes(text, overlapping=True)
-        except UnicodeEncodeError:  # half a surrogate pair, which no file has but an expression can make
-            found = self._automaton.find_matches_as_indexes(_sound(text), overlapping=True)
-        return [(at, self.starts[index]) for index, at, _ in found]
+            matches = self._automaton.find_matches_as_indexes(text, overlapping=True)
+        except UnicodeEncodeError:  # a lone surrogate, which only an expression can produce
+            matches = self._automaton.find_matches_as_indexes(_sound(text), overlapping=True)
+        return [(position, self.starts[index]) for index, position, _ in matches]
 
 
 def _merged(ranges: Iterable[Range]) -> list[Range]:
@@ -233,7 +236,7 @@ def _merged(ranges: Iterable[Range]) -> list[Range]:
 
 
 def _merge(ranges: list[Range], start: int, end: int) -> None:
-    """Adds a range; with a margin it may begin before the last ones."""
+    """Add a range. Because of its margin, it may start before the last ranges."""
     while ranges and start <= ranges[-1][1]:
         last = ranges.pop()
         start, end = min(start, last[0]), max(end, last[1])
@@ -241,19 +244,19 @@ def _merge(ranges: list[Range], start: int, end: int) -> None:
 
 
 def _sound(text: str) -> str:
-    """The text with `?` for each half of a surrogate pair: as long as it was."""
+    """Replace each lone surrogate with `?`, preserving the length."""
     return text.encode("utf-8", "replace").decode()
 
 
 class MaskedLog:
-    """Hides what the masker knows in every line, whoever writes it (ports.tasks.LogWriter)."""
+    """Masks secrets in every line that is written to a log (ports.tasks.LogWriter)."""
 
     def __init__(self, log: LogWriter, masker: Masker) -> None:
         self._log = log
         self._masker = masker
 
     def line(self, text: str) -> None:
-        """Adds a line with the present time, or several."""
+        """Mask and write one or more lines."""
         if self._masker.holds(text):
             text = "\n".join(map(self._masker.mask, text.split("\n"))) if "\n" in text else self._masker.mask(text)
         self._log.line(text)

@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 1024 * 1024
 PATTERNS_MAX: Final = 100
 EXPRESSIONS_CHARS_MAX: Final = 20_000
-"""The length of all expressions in a file, repeats written out: `(a|b){1000000}` takes the compiler seconds."""
+"""The maximum total length of a file's expressions with repetitions expanded.
+
+`(a|b){1000000}` would take seconds to compile.
+"""
 GROUPS: Final = ("file", "line", "column", "severity", "code", "message", "fromPath")
 
 
@@ -30,12 +33,12 @@ _PARTS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]?|\{(?P<count>\d{1,9}
 
 
 class BadMatcher(Exception):
-    """A file of problem matchers that cannot be used; the text says why."""
+    """A problem matcher file is invalid. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pattern:
-    """A regular expression, and the meanings of its groups."""
+    """A regular expression and the group number of each property."""
 
     expression: "regex.Pattern[str]"
     groups: Mapping[str, int]
@@ -44,7 +47,7 @@ class Pattern:
 
 @dataclass(frozen=True, slots=True)
 class MatcherFile:
-    """One matcher as it is written. It replaces an earlier one of the same owner, in whatever case."""
+    """The definition of one matcher. It replaces an earlier matcher with the same owner, ignoring case."""
 
     owner: str
     severity: str
@@ -53,20 +56,20 @@ class MatcherFile:
 
 
 def read_matchers(path: Path) -> tuple[MatcherFile, ...]:
-    """The matchers in a JSON file. Raises BadMatcher."""
+    """Read the matchers in a JSON file. Raise BadMatcher if it is invalid."""
     data = read_guarded(path, EVERYWHERE, FILE_BYTES_MAX)
     if data is None:
-        raise BadMatcher(f"{path} cannot be read: there is no such file")
+        raise BadMatcher(f"cannot read {path}: no such file")
     try:
         value: object = json.loads(data.decode("utf-8-sig"))
     except (ValueError, RecursionError):
-        raise BadMatcher(f"{path} is not JSON") from None
-    listed = _map(value, "the file").get("problemMatcher")
-    if listed is not None and not isinstance(listed, list):
+        raise BadMatcher(f"{path} is not valid JSON") from None
+    raw_list = _map(value, "the file").get("problemMatcher")
+    if raw_list is not None and not isinstance(raw_list, list):
         raise BadMatcher("problemMatcher must be a list")
-    given = cast(list[object], listed or [])
-    _check_length(given)
-    matchers = tuple(_matcher(each) for each in given)
+    entries = cast(list[object], raw_list or [])
+    _check_length(entries)
+    matchers = tuple(_matcher(entry) for entry in entries)
     for owner, count in Counter(matcher.owner.lower() for matcher in matchers).most_common(1):
         if count > 1:
             raise BadMatcher(f"Duplicate owner name '{owner}'")
@@ -74,13 +77,11 @@ def read_matchers(path: Path) -> tuple[MatcherFile, ...]:
 
 
 def _check_length(matchers: list[object]) -> None:
-    """Raises BadMatcher before anything is compiled; what is no pattern is told of later."""
+    """Raise BadMatcher if the expressions are too large to compile. Malformed patterns are reported later."""
     patterns = [pattern for matcher in matchers if isinstance(matcher, dict) for pattern in _listed(matcher)]
     sources = [pattern.get("regexp") for pattern in patterns if isinstance(pattern, dict)]
     if sum(written_out_chars(source) for source in sources if isinstance(source, str)) > EXPRESSIONS_CHARS_MAX:
-        raise BadMatcher(
-            f"The patterns have more than {EXPRESSIONS_CHARS_MAX} characters with their repeats written out"
-        )
+        raise BadMatcher(f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded")
 
 
 def _listed(matcher: dict[str, object]) -> list[object]:
@@ -89,7 +90,7 @@ def _listed(matcher: dict[str, object]) -> list[object]:
 
 
 def written_out_chars(expression: str) -> int:
-    """About how long a regular expression is if `(ab){3}` is written as `(ab)(ab)(ab)`."""
+    """Estimate the length of a regular expression with repetitions expanded, such as `(ab){3}` to `(ab)(ab)(ab)`."""
     groups, last = [0], 0
     for part in _PARTS.finditer(expression):
         if part["count"] is not None:
@@ -107,27 +108,27 @@ def written_out_chars(expression: str) -> int:
     return sum(groups)
 
 
-def _map(value: object, what: str) -> dict[str, object]:
+def _map(value: object, description: str) -> dict[str, object]:
     if not isinstance(value, dict):
-        raise BadMatcher(f"{what} must be a JSON object")
+        raise BadMatcher(f"{description} must be a JSON object")
     return cast(dict[str, object], value)
 
 
 def _matcher(value: object) -> MatcherFile:
-    given = _map(value, "a matcher")
-    owner, severity = _text(given, "owner"), _text(given, "severity")
+    fields = _map(value, "a matcher")
+    owner, severity = _text(fields, "owner"), _text(fields, "severity")
     if not owner:
         raise BadMatcher("Owner must not be empty")
     if severity.lower() not in ("", *LEVELS):
         raise BadMatcher(f"Matcher '{owner}' contains unexpected default severity '{severity}'")
-    listed = given.get("pattern")
-    if not isinstance(listed, list) or not listed:
+    raw_list = fields.get("pattern")
+    if not isinstance(raw_list, list) or not raw_list:
         raise BadMatcher(f"Matcher '{owner}' does not contain any patterns")
-    if len(cast(list[object], listed)) > PATTERNS_MAX:
+    if len(cast(list[object], raw_list)) > PATTERNS_MAX:
         raise BadMatcher(f"Matcher '{owner}' has more than {PATTERNS_MAX} patterns")
-    patterns = tuple(_pattern(each) for each in cast(list[object], listed))
+    patterns = tuple(_pattern(entry) for entry in cast(list[object], raw_list))
     _check(patterns)
-    return MatcherFile(owner, severity, _text(given, "fromPath"), patterns)
+    return MatcherFile(owner, severity, _text(fields, "fromPath"), patterns)
 
 
 def _check(patterns: tuple[Pattern, ...]) -> None:
@@ -144,27 +145,27 @@ def _check(patterns: tuple[Pattern, ...]) -> None:
 
 
 def _pattern(value: object) -> Pattern:
-    given = _map(value, "a pattern")
-    source = _text(given, "regexp")
-    import regex  # few jobs have matchers of their own
+    fields = _map(value, "a pattern")
+    source = _text(fields, "regexp")
+    import regex  # lazy: few jobs use problem matchers
 
     try:
-        expression = regex.compile(source, regex.ASCII)  # ECMAScript's \d and \w know no other letters
+        expression = regex.compile(source, regex.ASCII)  # ECMAScript's \d and \w match only ASCII
     except regex.error as error:
-        raise BadMatcher(f"The pattern '{source}' cannot be read: {error}") from None
+        raise BadMatcher(f"The pattern '{source}' is not a valid regular expression: {error}") from None
     groups: dict[str, int] = {}
     for name in GROUPS:
-        group = given.get(name)
+        group = fields.get(name)
         if group is None:
             continue
         if type(group) is not int or not 0 <= group <= expression.groups:
             raise BadMatcher(f"The property '{name}' is set to {group} which is out of range")
         groups[name] = group
-    return Pattern(expression, groups, given.get("loop") is True)
+    return Pattern(expression, groups, fields.get("loop") is True)
 
 
-def _text(given: Mapping[str, object], name: str) -> str:
-    value = given.get(name)
+def _text(fields: Mapping[str, object], name: str) -> str:
+    value = fields.get(name)
     if value is not None and not isinstance(value, str):
-        raise BadMatcher(f"'{name}' must be text")
+        raise BadMatcher(f"'{name}' must be a string")
     return value or ""

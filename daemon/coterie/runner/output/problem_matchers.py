@@ -1,4 +1,4 @@
-"""Finds errors and warnings in what compilers and test runners print, by the patterns that actions bring for them.
+"""Finds errors and warnings in the output of compilers and test runners, using the patterns that actions register.
 
 Source: actions/runner, src/Runner.Worker/IssueMatcher.cs and Handlers/OutputManager.cs; docs/adrs/0276.
 """
@@ -16,24 +16,26 @@ from coterie_protocols.scheduling.step_records import LEVELS, Annotation
 
 MATCHERS_MAX: Final = 100
 MATCH_S_MAX: Final = 0.1
-"""For one line and all matchers. A pattern that is at work then fails; after half of it no other is asked, so that
-none fails for what others took."""
+"""The time budget for all matchers on one line. The matcher that is running when it expires is charged a failure.
+
+No further matcher starts after half of the budget, so that none is charged for the time that others used.
+"""
 _MATCH_S_MIN: Final = 0.001
 FAILURES_MAX: Final = 3
 _COLOURS: Final = re.compile("\x1b\\[[0-9;]*m?")
 
 Found = Mapping[str, str]
-"""The values that the patterns of one matcher have found so far, by the names in GROUPS."""
+"""The values that a matcher's patterns have captured so far, keyed by the names in GROUPS."""
 _NOTHING: Final[Found] = {}
 
 
 class MatcherTooSlow(Exception):
-    """A matcher has failed too often, and is no longer asked."""
+    """A matcher timed out too often and has been removed."""
 
 
 @dataclass(slots=True)
 class ProblemMatcher:
-    """A matcher at work on the lines of a step; `running` has the finding of each pattern that waits for the next."""
+    """An active matcher. `running` holds the captures of each pattern that is waiting for the next one to match."""
 
     file: MatcherFile
     running: list[Found | None] = field(init=False)
@@ -43,15 +45,15 @@ class ProblemMatcher:
         self.reset()
 
     def reset(self) -> None:
-        """Begins anew with the first pattern."""
+        """Discard all partial matches."""
         self.running = [None] * (len(self.file.patterns) - 1)
 
     def match(self, line: str, until_s: float) -> Found | None:
-        """The values of a problem that the line completes, if it does by the time `until_s`. Raises TimeoutError."""
+        """Return the captures of the problem that `line` completes, if any. Raise TimeoutError after `until_s`."""
         last = len(self.file.patterns) - 1
         for index in range(last, -1, -1):
-            before = self.running[index - 1] if index else _NOTHING
-            if before is None:
+            previous = self.running[index - 1] if index else _NOTHING
+            if previous is None:
                 continue
             pattern = self.file.patterns[index]
             matched = pattern.expression.search(line, timeout=max(until_s - time.monotonic(), _MATCH_S_MIN))
@@ -59,19 +61,19 @@ class ProblemMatcher:
                 if last:
                     self.running[min(index, last - 1)] = None
                 continue
-            found = {**{name: matched[group] or "" for name, group in pattern.groups.items()}, **before}
+            captures = {**{name: matched[group] or "" for name, group in pattern.groups.items()}, **previous}
             if index < last:
-                self.running[index] = found
+                self.running[index] = captures
                 continue
             self.reset()
             if pattern.loop:
-                self.running[index - 1] = before
-            return found
+                self.running[index - 1] = previous
+            return captures
         return None
 
 
 class ProblemMatchers:
-    """The matchers of a job: a step adds them, and the steps after it have them too."""
+    """The matchers of a job. A matcher that one step adds also applies to later steps."""
 
     def __init__(self) -> None:
         self._matchers: list[ProblemMatcher] = []
@@ -80,42 +82,45 @@ class ProblemMatchers:
         return len(self._matchers)
 
     def begin_step(self) -> None:
-        """Forgets the unfinished problems of the step before."""
+        """Discard the partial matches of the previous step."""
         for matcher in self._matchers:
             matcher.reset()
 
     def add(self, files: Iterable[MatcherFile]) -> None:
-        """Adds matchers before those that are there. Raises BadMatcher where they become too many."""
-        new = [ProblemMatcher(file) for file in files]
-        owners = {matcher.file.owner.lower() for matcher in new}
-        matchers = [*new, *(each for each in self._matchers if each.file.owner.lower() not in owners)]
+        """Add matchers ahead of the existing ones. Raise BadMatcher if there would be too many."""
+        added = [ProblemMatcher(file) for file in files]
+        owners = {matcher.file.owner.lower() for matcher in added}
+        matchers = [*added, *(existing for existing in self._matchers if existing.file.owner.lower() not in owners)]
         if len(matchers) > MATCHERS_MAX:
             raise BadMatcher(f"there are more than {MATCHERS_MAX} problem matchers")
         self._matchers = matchers
 
     def remove(self, owners: Iterable[str]) -> None:
-        """Forgets the matchers of these owners."""
-        gone = {owner.lower() for owner in owners}
-        self._matchers = [matcher for matcher in self._matchers if matcher.file.owner.lower() not in gone]
+        """Remove the matchers of `owners`."""
+        removed_owners = {owner.lower() for owner in owners}
+        self._matchers = [matcher for matcher in self._matchers if matcher.file.owner.lower() not in removed_owners]
 
     def match(self, line: str, workspace: Path) -> tuple[Annotation, str] | None:
-        """The problem in the line, and the line without colours. Raises MatcherTooSlow once for each that is."""
+        """Return the annotation for `line` and the line without color codes, or None if nothing matches.
+
+        Raise MatcherTooSlow once for each matcher that is removed for timing out.
+        """
         plain = _COLOURS.sub("", line) if "\x1b[" in line else line
         until_s = time.monotonic() + MATCH_S_MAX
         for matcher in self._matchers:
             try:
-                found = matcher.match(plain, until_s)
+                captures = matcher.match(plain, until_s)
             except TimeoutError:
                 self._count_failure(matcher)
                 return None
-            if found is None:
+            if captures is None:
                 if time.monotonic() > until_s - MATCH_S_MAX / 2:
                     return None
                 continue
             for other in self._matchers:
                 if other is not matcher:
                     other.reset()
-            annotation = _annotation(matcher.file, found, workspace)
+            annotation = _annotation(matcher.file, captures, workspace)
             if annotation is not None:
                 return annotation, plain
         return None
@@ -130,23 +135,26 @@ class ProblemMatchers:
             )
 
 
-def _annotation(file: MatcherFile, found: Found, workspace: Path) -> Annotation | None:
-    level = (found.get("severity") or file.severity or "error").lower()
-    message = found.get("message", "")
+def _annotation(file: MatcherFile, captures: Found, workspace: Path) -> Annotation | None:
+    level = (captures.get("severity") or file.severity or "error").lower()
+    message = captures.get("message", "")
     if level not in LEVELS or not message.strip():
         return None
     return Annotation(
         level=level,
         message=message,
-        title=found.get("code", "").strip(),
-        file=_place(found.get("file", ""), found.get("fromPath") or file.from_path, workspace),
-        line=number(found.get("line")),
-        column=number(found.get("column")),
+        title=captures.get("code", "").strip(),
+        file=_place(captures.get("file", ""), captures.get("fromPath") or file.from_path, workspace),
+        line=number(captures.get("line")),
+        column=number(captures.get("column")),
     )
 
 
 def _place(file: str, from_path: str, workspace: Path) -> str:
-    """The file as seen from its repository; empty where there is none. `from_path` is the project that names it."""
+    """Return `file` relative to its repository, or "" if it is not a file in the workspace.
+
+    `from_path` is the project file that `file` is relative to.
+    """
     if not file.strip() or "\0" in file:
         return ""
     path = (workspace / Path(from_path).parent / file).resolve()
@@ -154,8 +162,10 @@ def _place(file: str, from_path: str, workspace: Path) -> str:
     try:
         if not path.is_relative_to(root) or not path.is_file():
             return ""
-        # One that is checked out in a folder of the workspace has paths of its own.
-        top = next(folder for folder in path.parents if folder == root or (folder / ".git" / "config").exists())
-        return path.relative_to(top).as_posix()
-    except OSError:  # a name that is too long
+        # A repository that is checked out in a subdirectory of the workspace is its own root.
+        repository_root = next(
+            directory for directory in path.parents if directory == root or (directory / ".git" / "config").exists()
+        )
+        return path.relative_to(repository_root).as_posix()
+    except OSError:  # the name is too long
         return ""

@@ -1,7 +1,7 @@
-"""The output of steps: errors, warnings and notices, and what is kept of them when the log is gone.
+"""Annotations (errors, warnings and notices) and the step records that outlive the log.
 
-The records are for `status`, `summary` and tools. Source: actions/runner, src/Runner.Worker/ExecutionContext.cs
-(AddIssue) and ActionCommandManager.cs (ValidateLinesAndColumns).
+`status`, `summary` and tools read the records. Source: actions/runner, src/Runner.Worker/ExecutionContext.cs (AddIssue)
+and ActionCommandManager.cs (ValidateLinesAndColumns).
 """
 
 from collections.abc import Callable, Mapping
@@ -26,29 +26,29 @@ from coterie_protocols.scheduling.step_records import (
 )
 
 LEVEL_MAX: Final = 10
-"""The annotations of each level that are kept of a step."""
+"""The maximum number of annotations per level that are stored for a step."""
 
 
 def masked(annotation: Annotation, mask: Callable[[str], str]) -> Annotation:
-    """The annotation without secrets."""
+    """Return the annotation with secrets masked."""
     return replace(
         annotation, message=mask(annotation.message), title=mask(annotation.title), file=mask(annotation.file)
     )
 
 
 class Annotations:
-    """The annotations of one step, the first LEVEL_MAX of each level."""
+    """The annotations of one step, limited to the first LEVEL_MAX of each level."""
 
     def __init__(self) -> None:
         self.kept: list[Annotation] = []
         self._counts = dict.fromkeys(LEVELS, 0)
 
     def has_room(self, level: Level) -> bool:
-        """Is one more of the level kept?"""
+        """Return whether another annotation of `level` can be stored."""
         return self._counts[level] < LEVEL_MAX
 
     def add(self, annotation: Annotation) -> None:
-        """Keeps it, if there is room."""
+        """Store the annotation, truncated, unless the limit for its level has been reached."""
         if self.has_room(annotation.level):
             self._counts[annotation.level] += 1
             self.kept.append(
@@ -62,7 +62,7 @@ class Annotations:
 
 
 def annotation_of(level: Level, message: str, properties: Mapping[str, str], workspace: Path) -> Annotation:
-    """The annotation that a command asks for; places that make no sense are left out, as GitHub does."""
+    """Build the annotation for a workflow command. Inconsistent positions are dropped, as on GitHub."""
     line, end_line = number(properties.get("line")), number(properties.get("endline"))
     column, end_column = number(properties.get("col")), number(properties.get("endcolumn"))
     line = end_line if line is None else line
@@ -78,25 +78,25 @@ def annotation_of(level: Level, message: str, properties: Mapping[str, str], wor
 
 
 def number(text: str | None) -> int | None:
-    """A line or column; None for what is none."""
+    """Parse a line or column number. Return None if it is invalid."""
     if not text or not text.strip().isascii() or not text.strip().isdigit() or len(text) > len(str(NUMBER_MAX)):
         return None
     return min(int(text), NUMBER_MAX)
 
 
 def relative(file: str, workspace: Path) -> str:
-    """The path as seen from the workspace, if it lies there."""
+    """Return `file` relative to the workspace if it is inside it, otherwise unchanged."""
     return Path(file).relative_to(workspace).as_posix() if Path(file).is_relative_to(workspace) else file
 
 
 def place_of(annotation: Annotation) -> str:
-    """`app.py:3:1`, as far as known."""
+    """Format the known parts of the location, as in `app.py:3:1`."""
     parts = (annotation.file, annotation.line, annotation.column)
     return ":".join(str(part) for part in parts if part) if annotation.file else ""
 
 
 class StepOutput:
-    """`write` adds a line to the log, without secrets. `summary` is the markdown that the step leaves."""
+    """The output of one step. `write` logs a line with secrets masked. `summary` is the step's Markdown summary."""
 
     def __init__(self, write: Callable[[str], None]) -> None:
         self.write = write
@@ -104,7 +104,7 @@ class StepOutput:
         self.summary = ""
 
     def point_out(self, annotation: Annotation, line: str | None = None) -> None:
-        """Keeps an annotation and logs it; `line` is how the step itself printed it. An empty one says nothing."""
+        """Store and log an annotation, unless its message is empty. `line` is the original output line, if any."""
         if annotation.message.strip():
             self.annotations.add(annotation)
         elif not annotation.message:
@@ -116,11 +116,11 @@ class StepOutput:
         self.write(f"##[{annotation.level}]{line}")
 
     def error(self, message: str) -> None:
-        """Tells what went wrong."""
+        """Report an error annotation."""
         self._tell("error", message)
 
     def warning(self, message: str) -> None:
-        """Tells what might be wrong."""
+        """Report a warning annotation."""
         self._tell("warning", message)
 
     def _tell(self, level: Level, message: str) -> None:
@@ -128,16 +128,16 @@ class StepOutput:
 
 
 SUMMARIES_CHARS_MAX: Final = 12 * 1024 * 1024
-"""The length of all summaries of a task, so that the document never outgrows its bound; GitHub shows 20 of a job."""
+"""The maximum total length of a task's summaries, which bounds the document's size. GitHub shows 20 per job."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepEnd:
-    """The end of a step: `outcome` before its `continue-on-error`, `conclusion` after it.
+    """The result of a step: `outcome` before `continue-on-error` is applied, and `conclusion` after.
 
-    `path` has its id, after those of the steps that it is part of, as the steps of a composite action are. `reason`
-    says why it was skipped or failed, `summary` is the markdown that it left. A `pre` or `post` step bears the id of
-    the step that its action belongs to.
+    `path` holds the IDs of the enclosing composite steps, followed by the step's ID. `reason` explains why the step was
+    skipped or failed, and `summary` is its Markdown summary. A `pre` or `post` stage has the ID of the step that uses
+    the action.
     """
 
     path: tuple[str, ...]
@@ -152,12 +152,12 @@ class StepEnd:
 
 
 def ignore_step_end(_: StepEnd) -> None:
-    """Stands in where nobody follows the steps of a job."""
+    """Do nothing. The default callback for jobs without an observer."""
 
 
 @dataclass(slots=True)
 class _StepNotes:
-    """The record of a step so far, with the steps inside if it uses a composite action."""
+    """The incomplete record of a step, including the nested steps of a composite action."""
 
     annotations: Annotations = field(default_factory=Annotations)
     summary: list[str] = field(default_factory=list[str])
@@ -165,31 +165,31 @@ class _StepNotes:
 
 
 class StepRecords:
-    """Hears of every step of a task as it ends. `wall_ms` gives Unix milliseconds."""
+    """Collects the results of a task's steps. `wall_ms` returns Unix milliseconds."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.long_outputs: dict[str, Mapping[str, str]] = {}
-        """The outputs that the clock has no room for, by job."""
+        """The outputs that are too long for the clock, by job."""
         self._wall_ms = wall_ms
         self._jobs: dict[str, list[StepRecord]] = {}
         self._notes: dict[str, _StepNotes] = {}
         self._room_chars = SUMMARIES_CHARS_MAX
         self._room_steps = STEPS_MAX
 
-    def take(self, job: str, end: StepEnd) -> None:
-        """Notes a step. What those of a composite action said belongs to the step that uses it, which ends later."""
-        notes = self._notes.setdefault(job, _StepNotes())
-        for annotation in end.annotations:
-            notes.annotations.add(annotation)
-        summary = end.summary[: min(notes.room_chars, self._room_chars)]
+    def take(self, job: str, result: StepEnd) -> None:
+        """Record a step's result. Nested steps are attributed to the composite step, which finishes later."""
+        pending = self._notes.setdefault(job, _StepNotes())
+        for annotation in result.annotations:
+            pending.annotations.add(annotation)
+        summary = result.summary[: min(pending.room_chars, self._room_chars)]
         self._room_chars -= len(summary)
-        notes.room_chars -= len(summary)
-        notes.summary.append(summary)
-        if len(end.path) == 1:
+        pending.room_chars -= len(summary)
+        pending.summary.append(summary)
+        if len(result.path) == 1:
             del self._notes[job]
-            self._add(job, end, notes)
+            self._add(job, result, pending)
 
-    def _add(self, job: str, end: StepEnd, notes: _StepNotes) -> None:
+    def _add(self, job: str, result: StepEnd, pending: _StepNotes) -> None:
         if not self._room_steps:
             return
         self._room_steps -= 1
@@ -198,19 +198,19 @@ class StepRecords:
         records.append(
             StepRecord(
                 number=len(records) + 1,
-                name=end.title[:NAME_CHARS_MAX],
-                outcome=end.outcome,
-                conclusion=end.conclusion,
-                started_ms=max(0, ended_ms - round(end.seconds * 1000)),
+                name=result.title[:NAME_CHARS_MAX],
+                outcome=result.outcome,
+                conclusion=result.conclusion,
+                started_ms=max(0, ended_ms - round(result.seconds * 1000)),
                 ended_ms=ended_ms,
-                reason=end.reason[:MESSAGE_CHARS_MAX],
-                annotations=tuple(notes.annotations.kept),
-                summary="".join(notes.summary),
+                reason=result.reason[:MESSAGE_CHARS_MAX],
+                annotations=tuple(pending.annotations.kept),
+                summary="".join(pending.summary),
             )
         )
 
     def document(self) -> bytes | None:
-        """The steps of all jobs, and their long outputs; None where there were none."""
+        """Serialize the steps and long outputs of all jobs. Return None if there were no steps."""
         if not self._jobs:
             return None
         return steps_to_bytes(

@@ -1,4 +1,4 @@
-"""Obeys the commands among the lines that a step prints, and lets problem matchers see the others.
+"""Executes the workflow commands in a step's output, and passes the other lines to problem matchers.
 
 Source: actions/runner, src/Runner.Worker/{ActionCommandManager,Handlers/OutputManager}.cs and ActionCommand.cs.
 """
@@ -24,7 +24,7 @@ _BRACKET_ESCAPES: Final = (("%3B", ";"), ("%0D", "\r"), ("%0A", "\n"), ("%5D", "
 
 @dataclass(frozen=True, slots=True)
 class WorkflowCommand:
-    """A parsed command line; its name and those of its properties are in lower case, as case does not matter."""
+    """A parsed workflow command. The command name and property names are case-insensitive and stored in lower case."""
 
     name: str
     properties: Mapping[str, str]
@@ -59,18 +59,18 @@ BAD_TOKEN: Final = (
 )
 _NO_CAUSES: Final[Mapping[str, str]] = {}
 _HIDDEN_TOKEN_CHARS: Final = 7
-"""A shorter token that stops commands might be a word of the log."""
+"""Shorter stop-commands tokens are not masked, because they could be ordinary words in the log."""
 
 
 class BadCommand(Exception):
-    """A command that cannot be obeyed: the step fails with this text."""
+    """A workflow command cannot be executed. The step fails with this message."""
 
 
 class CommandReader:
-    """Takes the lines of one step; what they come to is in `effects` and `output`.
+    """Processes the output of one step and stores the results in `effects` and `output`.
 
-    `failure` is the first command that could not be obeyed: the step fails then, whatever its process says.
-    `explanations` has those of the `causes` that were printed.
+    `failure` is the error of the first failed command, which fails the step regardless of its exit code. `explanations`
+    holds the `failure_hints` whose messages appeared in the output.
     """
 
     def __init__(
@@ -81,11 +81,11 @@ class CommandReader:
         matchers: ProblemMatchers,
         workspace: Path,
         env: Mapping[str, str],
-        causes: Mapping[str, str] = _NO_CAUSES,
+        failure_hints: Mapping[str, str] = _NO_CAUSES,
     ) -> None:
         self.failure: str | None = None
         self.explanations: dict[str, None] = {}
-        self._causes = causes
+        self._causes = failure_hints
         self._output = output
         self._effects = effects
         self._masker = masker
@@ -98,11 +98,11 @@ class CommandReader:
         matchers.begin_step()
 
     def listener(self) -> Listener:
-        """The listener for the process of the step."""
+        """Create the listener for the step's process."""
         return Listener(self.line, self.block, self._masker, self._masker.learn)
 
     def block(self, lines: str) -> bool:
-        """Takes several lines at once, if there is nothing in them but words for people."""
+        """Handle several lines as a batch if they need no parsing or matching. Return whether they were handled."""
         if self._matchers or "::" in lines or "##[" in lines:
             return False
         self._explain(lines)
@@ -110,7 +110,6 @@ class CommandReader:
         return True
 
     def line(self, line: str) -> None:
-        """Takes one line of output."""
         if "::" not in line and "##[" not in line:
             self._show(line)
             return
@@ -134,14 +133,14 @@ class CommandReader:
             self._output.write(line)
             return
         try:
-            found = self._matchers.match(line, self._workspace)
+            problem = self._matchers.match(line, self._workspace)
         except MatcherTooSlow as error:
             self._output.warning(str(error))
-            found = None
-        if found is None:
+            problem = None
+        if problem is None:
             self._output.write(line)
         else:
-            self._output.point_out(*found)
+            self._output.point_out(*problem)
 
     def _take(self, command: WorkflowCommand, line: str) -> None:
         if self._echo and command.name not in NEVER_ECHOED:
@@ -160,8 +159,8 @@ class CommandReader:
                 self._add_mask(command.data)
             case "set-output" | "save-state":
                 self._output.warning(DEPRECATED.format(command.name))
-                kept = self._effects.outputs if command.name == "set-output" else self._effects.state
-                kept[_name_in(command)] = command.data
+                target = self._effects.outputs if command.name == "set-output" else self._effects.state
+                target[_name_in(command)] = command.data
             case "set-env" | "add-path":
                 self._change_environment(command)
             case "stop-commands":
@@ -183,7 +182,7 @@ class CommandReader:
                 self._point_out(command)
 
     def _point_out(self, command: WorkflowCommand) -> None:
-        level = cast(Level, command.name)  # what else there is was dealt with
+        level = cast(Level, command.name)  # only annotation commands remain
         self._output.point_out(annotation_of(level, command.data, command.properties, self._workspace))
 
     def _add_mask(self, value: str) -> None:
@@ -239,7 +238,9 @@ class CommandReader:
                 else "Either an owner name or a file path must be specified in ##[remove-matcher] command."
             )
             return
-        self._matchers.remove([owner] if owner else [each.owner for each in read_matchers(self._workspace / file)])
+        self._matchers.remove(
+            [owner] if owner else [matcher.owner for matcher in read_matchers(self._workspace / file)]
+        )
 
 
 def _name_in(command: WorkflowCommand) -> str:
@@ -250,7 +251,7 @@ def _name_in(command: WorkflowCommand) -> str:
 
 
 def parse_command(line: str, registered: Collection[str]) -> WorkflowCommand | None:
-    """The command that a line of output is, or None. Only `registered` names (lower case) are commands."""
+    """Parse a line of output as a command, or return None. Only the lower-case names in `registered` are commands."""
     if "::" not in line and "##[" not in line:
         return None
     return _parse_colons(line, registered) or _parse_brackets(line, registered)
@@ -269,8 +270,8 @@ def _parse_colons(line: str, registered: Collection[str]) -> WorkflowCommand | N
 
 
 def _parse_brackets(line: str, registered: Collection[str]) -> WorkflowCommand | None:
-    _, start, rest = line.partition("##[")
-    head, end, data = rest.partition("]")
+    _, start, remainder = line.partition("##[")
+    head, end, data = remainder.partition("]")
     name, _, properties = head.partition(" ")
     if not start or not end or name.lower() not in registered:
         return None

@@ -1,4 +1,4 @@
-"""Runs the jobs of a run in their order: needs, matrices, called workflows, concurrency groups, fail-fast.
+"""Orders the jobs of a run: needs, matrices, called workflows, concurrency groups and fail-fast.
 
-`run_machine.py` decides, and `workflow_run.py` does what it says.
+`run_machine.py` makes the decisions, and `workflow_run.py` executes them.
 """

@@ -1,10 +1,10 @@
-"""Decides which jobs of a run go on, by GitHub's rules. Nothing here waits: a `JobDriver` does the work.
+"""A synchronous state machine that schedules the jobs of a run by GitHub's rules. A `JobDriver` does the work.
 
-A job begins when its own needs have ended. Its `if` is decided once, before its matrix is expanded. Jobs of all levels,
-those of called workflows too, share one limit of jobs at a time and start in the order in which they became ready,
-then in that of the file.
+A job starts when its needs have finished. Its `if` is evaluated once, before its matrix is expanded. All jobs,
+including those of called workflows, share one concurrency limit and start in the order in which they became ready, then
+in file order.
 
-Source: docs.github.com, "Workflow syntax" and "Reuse workflows"; what is cancelled: "Workflow cancellation reference".
+Source: docs.github.com, "Workflow syntax", "Reuse workflows" and "Workflow cancellation reference".
 """
 
 from bisect import insort
@@ -20,58 +20,61 @@ from coterie_protocols.results import worst
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
 CALLS_DEEP_MAX: Final = 10
-"""GitHub's limit for workflows that call each other, the caller counted."""
+"""GitHub's limit on the nesting depth of reusable workflows, including the top-level workflow."""
 
 
 class JobDriver(Protocol):
-    """The work that the machine leaves to others. What is called must not call the machine back before it returns."""
+    """The operations that the state machine delegates. They must not call back into it before returning."""
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
-        """The outcome of a job that its `if` keeps from running; None for one that runs."""
+        """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
         ...
 
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
-        """The jobs that the matrix of a deferred one makes. Raises UserError where none can run."""
+        """Expand a deferred job's matrix. Raise UserError if it yields no runnable job."""
         ...
 
     def call(self, job: MatrixJob) -> WorkflowInstance:
-        """The workflow that the job calls. Raises UserError."""
+        """Return the workflow that the job calls. Raise UserError on failure."""
         ...
 
     def outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
-        """The outputs of a called workflow. Raises UserError."""
+        """Evaluate the outputs of a called workflow. Raise UserError on failure."""
         ...
 
     def start(self, job: MatrixJob) -> None:
-        """Runs the steps; `ended` follows."""
+        """Start the job. The driver must call `RunMachine.finish_job` when it finishes."""
         ...
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
-        """Cancels a job that runs; `ended` follows when its `always()` steps are done."""
+        """Cancel a running job. The driver must call `RunMachine.finish_job` after its `always()` steps."""
         ...
 
     def settled(self, job: MatrixJob) -> None:
-        """A job is over, `job.outcome` says how: also one that never started."""
+        """Handle a finished job, including one that never started. `job.outcome` is set."""
         ...
 
 
 class RunMachine:
-    """One run. `known` gives the outcome of a job that need not run, or must not; `chosen` tells which jobs count,
-    called workflows aside."""
+    """The state machine of one run.
+
+    `preset_outcome` returns the outcome of a job that need not or must not run. `is_selected` selects the jobs to run,
+    and does not apply to jobs in called workflows.
+    """
 
     def __init__(
         self,
         top: WorkflowInstance,
         driver: JobDriver,
         jobs_max: int,
-        known: Callable[[MatrixJob], JobOutcome | None] = lambda _: None,
+        preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None,
         chosen: Callable[[PlannedJob], bool] = lambda _: True,
     ) -> None:
         self.top = top
         self.over = False
         self._driver = driver
         self._free = jobs_max
-        self._known = known
+        self._known = preset_outcome
         self._chosen = chosen
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
         self._queue: list[tuple[Order, MatrixJob]] = []
@@ -79,24 +82,24 @@ class RunMachine:
         self._count = 0
 
     def begin(self) -> None:
-        """Starts what needs nothing."""
+        """Start the jobs that have no needs."""
         self._open(self.top)
         self._go_on()
 
     def ended(self, job: MatrixJob, outcome: JobOutcome) -> None:
-        """A job that was started has ended."""
+        """Record the outcome of a started job and continue the run."""
         self._free += 1
         job.matrix.running -= 1
         self._settle(job, outcome)
         self._go_on()
 
     def cancel(self, reason: str) -> None:
-        """Ends the run early: nothing starts, and what runs is interrupted, unless its `if` says otherwise."""
+        """Cancel the run. Jobs are interrupted or not started, unless their `if` still holds."""
         self._cancel_workflow(self.top, reason)
         self._go_on()
 
     def status(self) -> Status:
-        """The status of the run as a whole."""
+        """Return the overall status of the run."""
         results: set[Status] = {result.result for result in self.top.results.values()}
         if self.top.cancelled is not None:
             results.add("cancelled")
@@ -104,7 +107,7 @@ class RunMachine:
         return "success" if result == "skipped" else result
 
     def jobs(self) -> Iterable[MatrixJob]:
-        """All jobs that have turned up so far, those of called workflows after their caller."""
+        """Yield all jobs created so far. The jobs of a called workflow come after their caller."""
         pending = [self.top]
         while pending:
             for job in pending.pop().jobs:
@@ -127,39 +130,44 @@ class RunMachine:
             self._driver.start(job)
 
     def _next(self) -> MatrixJob | None:
-        for place, (_, job) in enumerate(self._queue):
+        for index, (_, job) in enumerate(self._queue):
             matrix = job.matrix
             if not matrix.max_parallel or matrix.running < matrix.max_parallel:
-                del self._queue[place]
+                del self._queue[index]
                 return job
         return None
 
     def _begin(self, workflow: WorkflowInstance, key: str) -> None:
         planned: Sequence[PlannedJob] = workflow.planned[key]
-        stopped = self._driver.decide(workflow, planned[0])
-        if stopped is None and planned[0].deferred:
-            planned, stopped = self._expanded(workflow, planned)
-        chosen = [job for job in planned if workflow.caller is not None or self._chosen(job)]
-        if not chosen:
-            chosen, stopped = list(planned), stopped or JobOutcome("skipped", "no cell of its matrix was chosen")
-        strategy = chosen[0].strategy
-        matrix = MatrixJobs(workflow, key, len(chosen), strategy.max_parallel, strategy.fail_fast and len(chosen) > 1)
-        jobs = [self._add_job(matrix, job) for job in chosen]
+        early_outcome = self._driver.decide(workflow, planned[0])
+        if early_outcome is None and planned[0].deferred:
+            planned, early_outcome = self._expanded(workflow, planned)
+        selected = [job for job in planned if workflow.caller is not None or self._chosen(job)]
+        if not selected:
+            selected, early_outcome = (
+                list(planned),
+                early_outcome or JobOutcome("skipped", "no matrix combination was selected"),
+            )
+        strategy = selected[0].strategy
+        matrix = MatrixJobs(
+            workflow, key, len(selected), strategy.max_parallel, strategy.fail_fast and len(selected) > 1
+        )
+        jobs = [self._add_job(matrix, job) for job in selected]
         for job in jobs:
-            if stopped is not None:
-                self._settle(job, stopped)
-            elif job.state == "pending":  # fail-fast may have ended it already
+            if early_outcome is not None:
+                self._settle(job, early_outcome)
+            elif job.state == "pending":  # fail-fast may already have cancelled it
                 self._enter(job)
 
     def _expanded(
-        self, workflow: WorkflowInstance, waiting: Sequence[PlannedJob]
+        self, workflow: WorkflowInstance, placeholders: Sequence[PlannedJob]
     ) -> tuple[Sequence[PlannedJob], JobOutcome | None]:
         try:
-            jobs = self._driver.expand(workflow, waiting[0].job)
+            jobs = self._driver.expand(workflow, placeholders[0].job)
         except UserError as error:
-            return waiting, JobOutcome("failure", error.message)
+            return placeholders, JobOutcome("failure", error.message)
         if self._count + len(jobs) > JOBS_MAX:
-            return waiting, JobOutcome("failure", f"the run would have more than {JOBS_MAX} jobs")
+            return placeholders, JobOutcome("failure", f"the run would have more than {JOBS_MAX} jobs")
         return jobs, None
 
     def _add_job(self, matrix: MatrixJobs, planned: PlannedJob) -> MatrixJob:
@@ -172,10 +180,10 @@ class RunMachine:
         return job
 
     def _enter(self, job: MatrixJob) -> None:
-        """Begins a job, or has it wait for its concurrency group."""
-        known = self._known(job)
-        if known is not None:
-            self._settle(job, known)
+        """Queue a job, or make it wait for its concurrency group."""
+        preset = self._known(job)
+        if preset is not None:
+            self._settle(job, preset)
         elif job.planned.concurrency is None:
             self._admit(job)
         else:
@@ -183,21 +191,25 @@ class RunMachine:
 
     def _queue_up(self, job: MatrixJob, concurrency: Concurrency) -> None:
         name = concurrency.group
-        whole = self.top.submission.plan.concurrency
-        if whole is not None and whole.group.lower() == name.lower():
-            self._settle(job, JobOutcome("cancelled", f"it waits for the group {name}, which its own run holds"))
+        run_concurrency = self.top.submission.plan.concurrency
+        if run_concurrency is not None and run_concurrency.group.lower() == name.lower():
+            self._settle(
+                job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's own run")
+            )
             return
         if self._groups.holder(concurrency) in job.callers():
-            self._settle(job, JobOutcome("cancelled", f"it waits for the group {name}, which its caller holds"))
+            self._settle(
+                job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's caller")
+            )
             return
-        free, cancelled = self._groups.enter(job, concurrency)
+        acquired, cancelled = self._groups.enter(job, concurrency)
         for other in cancelled:
-            self._cancel(other, f"{job.id} came, a newer job of the concurrency group {name}")
-        if free:
+            self._cancel(other, f"superseded by {job.id}, a newer job in the concurrency group {name}")
+        if acquired:
             self._take_turn(job)
 
     def _take_turn(self, job: MatrixJob) -> None:
-        """The concurrency group that a job, or the workflow that it calls, waited for is free."""
+        """Continue a job after it, or the workflow that it calls, has acquired its concurrency group."""
         if job.called is None:
             self._admit(job)
         else:
@@ -210,7 +222,7 @@ class RunMachine:
             return
         try:
             if len(job.callers()) + 2 > CALLS_DEEP_MAX:
-                raise UserError(f"workflows call each other more than {CALLS_DEEP_MAX} deep")
+                raise UserError(f"reusable workflows are nested more than {CALLS_DEEP_MAX} levels deep")
             job.called = self._driver.call(job)
         except UserError as error:
             self._settle(job, JobOutcome("failure", error.message))
@@ -229,12 +241,12 @@ class RunMachine:
         job.state, job.outcome = "ended", outcome
         matrix = job.matrix
         matrix.jobs.remove(job)
-        matrix.jobs.append(job)  # the last to end has the last word on outputs
+        matrix.jobs.append(job)  # the outputs of the last job to finish win
         self._driver.settled(job)
         for concurrency in job.concurrencies():
-            following = self._groups.leave(job, concurrency)
-            if following is not None:
-                self._take_turn(following)
+            next_job = self._groups.leave(job, concurrency)
+            if next_job is not None:
+                self._take_turn(next_job)
         if outcome.status == "failure" and not outcome.tolerated and matrix.fail_fast:
             for other in [other for other in matrix.jobs if other.state != "ended"]:
                 self._cancel(other, f"{job.id} failed (fail-fast)")
@@ -253,7 +265,7 @@ class RunMachine:
             self._close(workflow)
 
     def _close(self, workflow: WorkflowInstance) -> None:
-        """A workflow is over: the run, or the job that called it."""
+        """Finish a workflow, which completes either the run or the calling job."""
         if workflow.caller is None:
             self.over = True
             return
@@ -262,7 +274,7 @@ class RunMachine:
         try:
             outcome = JobOutcome(status, reason, self._driver.outputs(workflow))
         except UserError as error:
-            outcome = JobOutcome("failure", f"the outputs cannot be evaluated: {error.message}")
+            outcome = JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")
         self._settle(workflow.caller, outcome)
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""The parts of a run while it goes on: workflows (its own, and those that jobs call), their jobs, and who must wait."""
+"""The state of a run in progress: its workflows (top-level and called), their jobs, and concurrency groups."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -15,35 +15,35 @@ from coterie_protocols.workflow.values_used import Scoped, values_for
 NAME_SEPARATOR = " / "
 
 Order = tuple[int, ...]
-"""The place of a job in its run: what comes first in the file starts first, also within workflows that are called."""
+"""A job's sort key within its run. Jobs start in file order, also within called workflows."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunValues:
-    """The secrets and configuration variables that were sent along with a run, by environment."""
+    """The secrets and configuration variables that were submitted with a run, by environment."""
 
     secrets: Scoped = field(default_factory=dict[str, Mapping[str, str]], repr=False)
     variables: Scoped = field(default_factory=dict[str, Mapping[str, str]])
 
     def general(self) -> tuple[dict[str, str], dict[str, str], Masker]:
-        """The secrets and variables of every job, and a masker that knows the secrets of all environments too."""
-        every = (value for inner in self.secrets.values() for value in inner.values())
-        return values_for(self.secrets, ""), values_for(self.variables, ""), Masker(every)
+        """Return the secrets and variables that every job sees, and a masker for the secrets of all environments."""
+        all_secrets = (value for environment_secrets in self.secrets.values() for value in environment_secrets.values())
+        return values_for(self.secrets, ""), values_for(self.variables, ""), Masker(all_secrets)
 
-    def in_environment(self, setting: Setting, job: PlannedJob) -> Setting:
-        """The setting with what the job's `environment` adds and overrides."""
+    def in_environment(self, config: Setting, job: PlannedJob) -> Setting:
+        """Return `config` with the secrets and variables of the job's `environment` applied."""
         name = job.environment
         if not name:
-            return setting
-        return replace(setting, secrets=values_for(self.secrets, name), variables=values_for(self.variables, name))
+            return config
+        return replace(config, secrets=values_for(self.secrets, name), variables=values_for(self.variables, name))
 
 
 @dataclass(slots=True)
 class WorkflowInstance:
-    """One workflow of a run, with what its jobs have come to so far.
+    """One workflow of a run, with the results of its jobs so far.
 
-    `values` are the secrets and variables that its jobs may read. `results` has the jobs that have ended, by key;
-    `fully_succeeded` are those of them that succeeded as everything did that they depended on.
+    `values` holds the secrets and variables that its jobs may read. `results` holds the finished jobs by key.
+    `fully_succeeded` contains the jobs that succeeded along with all of their dependencies.
     """
 
     submission: Submission
@@ -67,16 +67,18 @@ class WorkflowInstance:
 
     @property
     def prefix(self) -> str:
-        """The first part of its jobs' ids."""
+        """The prefix of this workflow's job IDs."""
         return "" if self.caller is None else self.caller.id + NAME_SEPARATOR
 
     @property
     def name_prefix(self) -> str:
-        """The first part of its jobs' names."""
+        """The prefix of this workflow's job names."""
         return "" if self.caller is None else self.caller.name + NAME_SEPARATOR
 
     def leave_only(self, key: str, needs: Mapping[str, NeedResult], ancestors: Mapping[str, Status]) -> None:
-        """Takes all other jobs as ended, so that one runs alone. What it does not depend on counts as skipped."""
+        """Mark all other jobs as finished, so that only `key` runs. Jobs that it does not depend on count as
+        skipped.
+        """
         for other in self.planned:
             if other != key:
                 self.results[other] = needs.get(other) or NeedResult(ancestors.get(other, "skipped"), {})
@@ -84,28 +86,27 @@ class WorkflowInstance:
         self.dependents.clear()
 
     def end(self, key: str, result: NeedResult) -> None:
-        """Notes what a job has come to."""
         self.results[key] = result
         if result.result == "success" and self.fully_succeeded.issuperset(self.planned[key][0].needs_jobs):
             self.fully_succeeded.add(key)
 
     def ancestors_of(self, job: PlannedJob) -> dict[str, Status]:
-        """The results of all jobs that `job` depends on, directly or not."""
-        found: dict[str, Status] = {}
+        """Return the status of every job that `job` depends on, directly or indirectly."""
+        statuses: dict[str, Status] = {}
         pending = list(job.needs_jobs)
         while pending:
             key = pending.pop()
-            if key not in found:
-                found[key] = self.results[key].result
+            if key not in statuses:
+                statuses[key] = self.results[key].result
                 pending.extend(self.planned[key][0].needs_jobs)
-        return found
+        return statuses
 
 
 @dataclass(slots=True, eq=False)
 class MatrixJobs:
-    """The jobs that a matrix makes of one in the file: they end together, share a limit, and may cancel each other.
+    """The jobs that one job definition expands to. They finish as a unit and share `max_parallel` and `fail_fast`.
 
-    A job without a matrix is alone in here.
+    A job without a matrix forms a group of one.
     """
 
     workflow: WorkflowInstance
@@ -117,15 +118,15 @@ class MatrixJobs:
     jobs: list["MatrixJob"] = field(default_factory=list["MatrixJob"])
 
     def result(self) -> NeedResult:
-        """The result of all together; `jobs` are in the order in which they ended."""
+        """Return the combined result. `jobs` is in order of completion."""
         outcomes = [job.outcome for job in self.jobs]
-        results: set[Status] = {"success" if each.tolerated else each.status for each in outcomes}
-        return matrix_result(results, [each.outputs for each in outcomes])
+        results: set[Status] = {"success" if outcome.tolerated else outcome.status for outcome in outcomes}
+        return matrix_result(results, [outcome.outputs for outcome in outcomes])
 
 
 @dataclass(slots=True, eq=False)
 class MatrixJob:
-    """One job of the run: a job of a file, or one combination of its matrix. `id` is unique in the run."""
+    """One job of the run: a plain job or one matrix combination. `id` is unique within the run."""
 
     id: str
     name: str
@@ -138,35 +139,35 @@ class MatrixJob:
 
     @property
     def workflow(self) -> WorkflowInstance:
-        """The workflow that it belongs to."""
+        """The workflow that the job belongs to."""
         return self.matrix.workflow
 
     def concurrencies(self) -> list[Concurrency]:
-        """The concurrency groups that it asks for: its own, and that of the workflow which it calls."""
+        """Return the concurrency groups of the job and of the workflow that it calls."""
         called = None if self.called is None else self.called.submission.plan.concurrency
         return [concurrency for concurrency in (self.planned.concurrency, called) if concurrency is not None]
 
     def callers(self) -> list["MatrixJob"]:
-        """The jobs that called its workflow, the nearest first."""
-        found: list[MatrixJob] = []
+        """Return the chain of jobs that called this job's workflow, nearest first."""
+        chain: list[MatrixJob] = []
         caller = self.workflow.caller
         while caller is not None:
-            found.append(caller)
+            chain.append(caller)
             caller = caller.workflow.caller
-        return found
+        return chain
 
 
 def only_jobs(submission: Submission, keys: frozenset[str]) -> Submission:
-    """The submission with these jobs and all that they need. `keys` are as in the file."""
+    """Return the submission restricted to the jobs in `keys` and their dependencies. `keys` are as in the file."""
     plan = submission.plan
     needs = {job.job: job.needs_jobs for job in plan.jobs}
-    wanted, pending = set[str](), list(keys)
+    selected, pending = set[str](), list(keys)
     while pending:
         key = pending.pop()
-        if key not in wanted:
-            wanted.add(key)
+        if key not in selected:
+            selected.add(key)
             pending.extend(needs[key])
-    return replace(submission, plan=replace(plan, jobs=tuple(job for job in plan.jobs if job.job in wanted)))
+    return replace(submission, plan=replace(plan, jobs=tuple(job for job in plan.jobs if job.job in selected)))
 
 
 @dataclass(slots=True)
@@ -176,13 +177,13 @@ class _Group:
 
 
 class RunGroups:
-    """The holder of each group, and the jobs that wait for it."""
+    """The holder and the waiting jobs of each concurrency group in a run."""
 
     def __init__(self) -> None:
         self._groups: dict[str, _Group] = {}
 
     def enter(self, job: MatrixJob, concurrency: Concurrency) -> tuple[bool, list[MatrixJob]]:
-        """Asks for the group: whether `job` may go on at once, and which others are to be cancelled for it."""
+        """Request the group. Return whether `job` acquired it, and the jobs to cancel in its favor."""
         group = self._groups.get(concurrency.group.lower())
         if group is None:
             self._groups[concurrency.group.lower()] = _Group(job)
@@ -193,12 +194,12 @@ class RunGroups:
         return False, group.pending[: -concurrency.pending_max]
 
     def holder(self, concurrency: Concurrency) -> MatrixJob | None:
-        """The job that goes on."""
+        """Return the job that holds the group, if any."""
         group = self._groups.get(concurrency.group.lower())
         return None if group is None else group.holder
 
     def leave(self, job: MatrixJob, concurrency: Concurrency) -> MatrixJob | None:
-        """Gives up the group, or the place in front of it if there is one; returns the job whose turn has come."""
+        """Release the group or leave its queue. Return the job that acquires the group as a result, if any."""
         name = concurrency.group.lower()
         group = self._groups.get(name)
         if group is None:

@@ -1,4 +1,4 @@
-"""Runs jobs on this machine as their run has them follow each other: a whole run, or a task of one."""
+"""Executes the jobs of a whole run, or of one of its tasks, on this machine in dependency order."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -23,34 +23,35 @@ from coterie_protocols.workflow.model import Json, PlannedJob
 
 
 class Follower(Protocol):
-    """Follows a run while it goes on."""
+    """Receives the events of a run in progress."""
 
     def log(self, job: MatrixJob) -> LogWriter:
-        """Opens the log of a job that is about to begin."""
+        """Open the log of a job that is about to start."""
         ...
 
     def began(self, job: MatrixJob) -> None:
-        """A job began."""
+        """Handle the start of a job."""
         ...
 
     def step_began(self, job: MatrixJob, title: str, depth: int) -> None:
-        """A step of a job began; `depth` counts the composite actions around it."""
+        """Handle the start of a step. `depth` is the number of enclosing composite actions."""
         ...
 
-    def step_ended(self, job: MatrixJob, end: StepEnd) -> None:
-        """A step of a job ended, or was skipped."""
+    def step_ended(self, job: MatrixJob, result: StepEnd) -> None:
+        """Handle a step that finished or was skipped."""
         ...
 
     def settled(self, job: MatrixJob) -> None:
-        """A job is over, `job.outcome` says how: also one that never began."""
+        """Handle a finished job, including one that never started. `job.outcome` is set."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class RunWork:
-    """The work of a run: `task` for what all its jobs share, `source` as a tar file, and what `RunMachine` asks for.
+    """The inputs of a `WorkflowRun`.
 
-    `adapt` may change a job before it runs.
+    `task` holds what all jobs share, and `source` is the tar file of the submitted tree. `preset_outcome` and
+    `is_selected` are passed to `RunMachine`. `adapt` may modify a job before it runs.
     """
 
     task: JobAttempt
@@ -63,29 +64,30 @@ class RunWork:
 
 
 class WorkflowRun:
-    """Runs a run (`run_machine.JobDriver`)."""
+    """Executes a run. Implements `run_machine.JobDriver`."""
 
-    def __init__(self, work: RunWork, jobs: JobRunner, follower: Follower) -> None:
-        self._work = work
+    def __init__(self, request: RunWork, jobs: JobRunner, observer: Follower) -> None:
+        self._work = request
         self._jobs = jobs
-        self._follower = follower
+        self._follower = observer
         self._cancellations: dict[MatrixJob, Cancellation] = {}
         self._nursery: trio.Nursery | None = None
-        self.machine = RunMachine(work.workflow, self, jobs.settings.jobs_max, work.known, work.chosen)
+        self.machine = RunMachine(request.workflow, self, jobs.settings.jobs_max, request.known, request.chosen)
 
     async def run(self) -> None:
-        """Runs all jobs. When cancelled, kills what runs before it ends. Raises DiskFailed, in a group."""
+        """Run all jobs. On cancellation, kill running jobs before exiting. DiskFailed is raised in an exception
+        group.
+        """
         async with self._jobs.supervisors.held(), trio.open_nursery() as self._nursery:
             self.machine.begin()
 
     def cancel(self, reason: str) -> None:
-        """Ends the run early: what runs is interrupted, and has time for its `always()` steps."""
+        """Cancel the run. Running jobs are interrupted and get a grace period for their `always()` steps."""
         self.machine.cancel(reason)
 
-    # --- what the machine has done ---
+    # --- JobDriver: execution ---
 
     def start(self, job: MatrixJob) -> None:
-        """Runs the steps of a job."""
         assert self._nursery is not None
         self._cancellations[job] = Cancellation()
         self._follower.began(job)
@@ -93,26 +95,26 @@ class WorkflowRun:
 
     async def _run_job(self, job: MatrixJob) -> None:
         log = self._follower.log(job)
-        closed = self._why_closed(job)
-        if closed:
-            log.line(f"##[error]{closed}")
-            outcome = JobOutcome("failure", closed)
+        denial = self._why_closed(job)
+        if denial:
+            log.line(f"##[error]{denial}")
+            outcome = JobOutcome("failure", denial)
         else:
             outcome = await self._jobs.run(self._work_of(job, self._setting(job.workflow, job.planned, job.id), log))
         del self._cancellations[job]
         self.machine.ended(job, outcome)
 
     def _why_closed(self, job: MatrixJob) -> str:
-        """The reason why the environment of a job is closed to this run; empty where none is."""
+        """Return why this run may not use the job's environment, or "" if it may."""
         if not job.workflow.submission.environments:
             return ""
         from coterie_protocols.workflow.environments import why_closed
 
         return why_closed(job.workflow.submission, job.planned, self._work.task.approved)
 
-    def _work_of(self, job: MatrixJob, setting: Setting, log: LogWriter) -> JobWork:
+    def _work_of(self, job: MatrixJob, config: Setting, log: LogWriter) -> JobWork:
         return JobWork(
-            setting=setting,
+            setting=config,
             job=self._work.adapt(job.planned),
             source=self._work.source,
             store=self._work.store,
@@ -123,45 +125,45 @@ class WorkflowRun:
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
-        """Cancels a job that runs."""
         self._cancellations[job].request(reason)
 
     def settled(self, job: MatrixJob) -> None:
-        """A job is over."""
         self._follower.settled(job)
 
-    # --- what the machine has decided ---
+    # --- JobDriver: evaluation ---
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
-        """The outcome of a job that its `if` keeps from running; None for one that runs."""
+        """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
         if job.if_ is None and workflow.cancelled is None and workflow.fully_succeeded.issuperset(job.needs_jobs):
             return None
         return skipped(self._setting(workflow, job, job.id), job, workflow.cancelled is not None)
 
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
-        """The jobs that the matrix of a deferred one makes. Raises UserError."""
+        """Expand a deferred job's matrix. Raise UserError on failure."""
         needs = {need: workflow.results[need] for need in workflow.planned[key][0].needs_jobs}
         return expand_job(workflow.submission, key, needs_context(needs))
 
     def call(self, job: MatrixJob) -> WorkflowInstance:
-        """The workflow that the job calls. Raises UserError."""
+        """Return the workflow that the job calls. Raise UserError on failure."""
         call, workflow = job.planned.call, job.workflow
         assert call is not None
         try:
-            setting = self._setting(workflow, job.planned, job.id)
-            contexts = _call_contexts(setting, job.planned)
+            config = self._setting(workflow, job.planned, job.id)
+            contexts = _call_contexts(config, job.planned)
             submission = plan_call(workflow.submission, job.planned, call_arguments(call, contexts))
             values = workflow.values
             if call.secrets is not None:
-                known = {**contexts, "secrets": cast(Json, dict(setting.secrets))}
-                given = {name.upper(): interpolate(template, known) for name, template in call.secrets.items()}
-                values = replace(values, secrets={**values.secrets, "": given})
+                secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
+                passed_secrets = {
+                    name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()
+                }
+                values = replace(values, secrets={**values.secrets, "": passed_secrets})
         except ExpressionError as error:
             raise UserError(f"{call.uses}: {error}") from None
         return WorkflowInstance(submission, values, job)
 
     def outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
-        """The outputs of a called workflow. Raises UserError."""
+        """Evaluate the outputs of a called workflow. Raise UserError on failure."""
         templates = workflow.submission.plan.interface.outputs
         if not templates:
             return {}
@@ -181,13 +183,13 @@ class WorkflowRun:
             masker = self._work.workflow.values.general()[2]
             for value in secrets.values():
                 masker.add(value)
-        setting = self._jobs.setting(task, workflow.submission)
-        setting = replace(setting, secrets=secrets, variables=variables, masker=masker)
-        return workflow.values.in_environment(setting, job)
+        config = self._jobs.setting(task, workflow.submission)
+        config = replace(config, secrets=secrets, variables=variables, masker=masker)
+        return workflow.values.in_environment(config, job)
 
 
-def _call_contexts(setting: Setting, job: PlannedJob) -> dict[str, Json]:
-    contexts = condition_contexts(setting, job.job)
+def _call_contexts(config: Setting, job: PlannedJob) -> dict[str, Json]:
+    contexts = condition_contexts(config, job.job)
     contexts["matrix"] = cast(Json, dict(job.matrix)) if job.matrix else None
     contexts["strategy"] = strategy_context(job.strategy)
     return contexts

@@ -27,7 +27,7 @@ ZIP: Final = "application/zip"
 
 
 class ArtifactService:
-    """The artifacts of the job's run; `job` is the name by which the client speaks of itself."""
+    """Serves the artifacts of the job's run. `job` is the ID by which the client identifies itself."""
 
     def __init__(self, store: ArtifactStore, storage: Storage, run: str, job: str) -> None:
         self._store = store
@@ -36,9 +36,9 @@ class ArtifactService:
         self._uploads: dict[str, tuple[str, bool]] = {}
         self._digests: dict[Cid, str] = {}
 
-    async def create_artifact(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Says where the bytes are to go. Raises RequestRefused."""
-        name = str(given.get("name", ""))
+    async def create_artifact(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Return the upload URL for a new artifact. Raise ToolkitHttpError on failure."""
+        name = str(request.get("name", ""))
         try:
             check_artifact_name(name)
         except UserError as error:
@@ -46,12 +46,12 @@ class ArtifactService:
         if name in self._uploads or self._store.is_taken(name):
             raise RequestRefused(409, "already_exists", TAKEN)
         key, url = self._storage.upload_url()
-        self._uploads[name] = key, given.get("mime_type", ZIP) == ZIP
+        self._uploads[name] = key, request.get("mime_type", ZIP) == ZIP
         return {"ok": True, "signed_upload_url": url}
 
-    async def finalize_artifact(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Keeps what was uploaded. Raises RequestRefused."""
-        name = str(given.get("name", ""))
+    async def finalize_artifact(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Store an uploaded artifact. Raise ToolkitHttpError on failure."""
+        name = str(request.get("name", ""))
         key, is_zip = self._uploads.pop(name, ("", True))
         file = self._storage.uploaded(key or "none")
         try:
@@ -64,35 +64,38 @@ class ArtifactService:
             self._storage.forget(key)
         return {"ok": True, "artifact_id": str(artifact_number(artifact))}
 
-    async def list_artifacts(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Lists the artifacts of the run, by name or number where one is given."""
-        name, number = given.get("name_filter"), given.get("id_filter")
-        found = [
+    async def list_artifacts(self, request: dict[str, Any]) -> dict[str, Any]:
+        """List the run's artifacts, optionally filtered by name or ID."""
+        name, number = request.get("name_filter"), request.get("id_filter")
+        matching = [
             artifact
             for artifact in self._store.artifacts()
             if name in (None, artifact.name)
             and str(number or artifact_number(artifact)) == str(artifact_number(artifact))
         ]
-        is_one = name is not None or number is not None
-        return {"artifacts": [await self._listed(artifact, is_one) for artifact in found]}
+        is_filtered = name is not None or number is not None
+        return {"artifacts": [await self._listed(artifact, is_filtered) for artifact in matching]}
 
-    async def _listed(self, artifact: Artifact, is_wanted: bool) -> dict[str, Any]:
-        """An artifact as the client knows it. The digest of one that another machine made takes its bytes, which are
-        brought where they are wanted anyway."""
-        told = {**self._ids, "database_id": str(artifact_number(artifact)), "name": artifact.name}
-        told["size"] = str(artifact.size_bytes)
+    async def _listed(self, artifact: Artifact, needs_digest: bool) -> dict[str, Any]:
+        """Describe an artifact for the client.
+
+        Computing a missing digest requires fetching the artifact, so this is done only with `needs_digest`, when the
+        client is about to download it anyway.
+        """
+        description = {**self._ids, "database_id": str(artifact_number(artifact)), "name": artifact.name}
+        description["size"] = str(artifact.size_bytes)
         if artifact.created_ms:
-            told["created_at"] = rfc3339(artifact.created_ms)
+            description["created_at"] = rfc3339(artifact.created_ms)
         digest = artifact.digest or self._digests.get(artifact.blob, "")
-        if is_wanted and not digest:
-            with suppress(UserError):  # who asks for the bytes is told
+        if needs_digest and not digest:
+            with suppress(UserError):  # the download request will report the error
                 file = await self._store.bring(artifact.blob)
                 digest = self._digests[artifact.blob] = await trio.to_thread.run_sync(artifact_digest, file)
-        return {**told, "digest": f"sha256:{digest}"} if digest else told
+        return {**description, "digest": f"sha256:{digest}"} if digest else description
 
-    async def get_signed_artifact_url(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Says where the bytes are, once they are on this machine. Raises RequestRefused."""
-        name = str(given.get("name", ""))
+    async def get_signed_artifact_url(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Fetch an artifact to this machine and return its download URL. Raise ToolkitHttpError on failure."""
+        name = str(request.get("name", ""))
         artifact = self._find(name)
         if artifact is None:
             raise RequestRefused(404, "not_found", f"no artifact {name!r} in this run")
@@ -102,9 +105,9 @@ class ArtifactService:
             raise RequestRefused(404, "not_found", error.message) from None
         return {"signed_url": self._storage.download_url(await trio.to_thread.run_sync(_download, file, name))}
 
-    async def delete_artifact(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Takes one out of the run. Raises RequestRefused."""
-        artifact = self._find(str(given.get("name", "")))
+    async def delete_artifact(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Remove an artifact from the run. Raise ToolkitHttpError if it does not exist."""
+        artifact = self._find(str(request.get("name", "")))
         if artifact is None:
             raise RequestRefused(404, "not_found", "no such artifact in this run")
         self._store.drop_artifact(artifact.name)
@@ -115,16 +118,16 @@ class ArtifactService:
 
 
 def _wrap(file: Path, name: str) -> None:
-    """Makes the zip file that stands for a single file."""
-    beside = file.with_name(f"{file.name}.zip")
-    with zipfile.ZipFile(beside, "w", zipfile.ZIP_STORED) as archive:
+    """Replace `file` with a zip file that is marked as wrapping a single file."""
+    zip_path = file.with_name(f"{file.name}.zip")
+    with zipfile.ZipFile(zip_path, "w", zipfile.ZIP_STORED) as archive:
         archive.comment = AS_IS
         archive.write(file, name)
-    beside.replace(file)
+    zip_path.replace(file)
 
 
 def _download(file: Path, name: str) -> ServedDownload:
-    """The file for the client: the zip file, or the single file for which it stands."""
+    """Return the download for an artifact: the zip file, or the single file that it wraps."""
     single = single_file(file)
     if single is None:
         disposition = f"attachment; filename*=UTF-8''{quote(name)}.zip"

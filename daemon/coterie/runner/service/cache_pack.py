@@ -1,8 +1,8 @@
-"""Packs: many small caches of one job as one, since a job can tell others of a few caches alone.
+"""Packs combine many small caches of one job into one cache, since a job can announce only a few caches.
 
-sccache saves one for each file that it compiles, BuildKit one for each layer. A pack holds their bytes one after the
-other, then a list of `[key, version, start, length]` in JSON, and the length of that in 8 bytes. A new pack takes along
-what its job used of earlier ones, so that the newest have all that is still of use.
+sccache saves one cache per compiled file, and BuildKit one per layer. A pack consists of their concatenated bytes, a
+JSON index of `[key, version, start, length]` entries, and the length of the index in 8 bytes. A new pack also includes
+the entries that its job used from earlier packs, so the newest packs contain everything still in use.
 """
 
 import json
@@ -19,9 +19,9 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 
 VERSION: Final = "coterie.pack/1"
-"""The `version` of the cache that a pack is: no client asks for such a one."""
+"""The cache `version` of a pack, which no client requests."""
 PACKS_MAX: Final = 4
-"""The newest packs of a scope that are looked at."""
+"""The number of most recent packs that are searched in each scope."""
 PACK_BYTES_MAX: Final = 1024**3
 SMALL_BYTES_MAX: Final = 16 * 1024**2
 ENTRIES_MAX: Final = 20_000
@@ -32,7 +32,7 @@ _CHUNK_BYTES: Final = 1024 * 1024
 
 @dataclass(slots=True)
 class Pack:
-    """The small caches of a job in one file: `entries` has them with their places, the oldest first."""
+    """The small caches of a job in one file. `entries` maps each cache to its byte range, oldest first."""
 
     path: Path
     bytes_max: int
@@ -40,55 +40,55 @@ class Pack:
     _size: int = 0
 
     def has_room(self, size: int) -> bool:
-        """Does a cache of that size still go in?"""
+        """Return whether a cache of `size` bytes still fits."""
         return self._size + size <= min(self.bytes_max, PACK_BYTES_MAX) and len(self.entries) < ENTRIES_MAX
 
     def add(self, cache: Cache, part: FilePart) -> None:
-        """Copies the bytes of a cache. Blocks. Raises DiskFailed."""
+        """Append a cache. This call blocks. Raise DiskFailed on failure."""
         copy_part(part, self.path)
         self.entries[cache] = FilePart(self.path, self._size, part.length)
         self._size += part.length
 
     def finish(self, used: Mapping[Cache, FilePart]) -> None:
-        """Takes along what the job used of earlier packs, as far as there is room, and ends the file. Blocks."""
+        """Add the entries that the job `used` from earlier packs, as far as they fit, and write the index. Blocks."""
         for cache, part in used.items():
             if cache not in self.entries and self.has_room(part.length):
                 self.add(cache, part)
-        listed = [[each.key, each.version, part.start, part.length] for each, part in self.entries.items()]
-        text = json.dumps(listed).encode()
+        index = [[entry.key, entry.version, part.start, part.length] for entry, part in self.entries.items()]
+        text = json.dumps(index).encode()
         with disk_errors(self.path), self.path.open("ab") as out:
             out.write(text + len(text).to_bytes(_LENGTH_BYTES))
 
 
-def copy_part(part: FilePart, to: Path) -> None:
-    """Appends a part of a file to another one. Blocks. Raises DiskFailed."""
-    with disk_errors(to), to.open("ab") as out, part.path.open("rb") as source:
+def copy_part(part: FilePart, dest: Path) -> None:
+    """Append a byte range of a file to `dest`. This call blocks. Raise DiskFailed on failure."""
+    with disk_errors(dest), dest.open("ab") as out, part.path.open("rb") as source:
         source.seek(part.start)
-        left = part.length
-        while chunk := source.read(min(_CHUNK_BYTES, left)):
+        remaining = part.length
+        while chunk := source.read(min(_CHUNK_BYTES, remaining)):
             out.write(chunk)
-            left -= len(chunk)
+            remaining -= len(chunk)
 
 
 def read_pack_untrusted(path: Path, scope: str) -> dict[Cache, FilePart]:
-    """The caches in a pack that somebody made, with their places. Blocks. Raises BadMessage."""
+    """Return the byte range of each cache in an untrusted pack. This call blocks. Raise BadMessage if it is invalid."""
     end = os.path.getsize(path) - _LENGTH_BYTES
     with path.open("rb") as file:
         file.seek(max(end, 0))
         length = int.from_bytes(file.read(_LENGTH_BYTES))
         if not 0 < length <= min(end, _LIST_BYTES_MAX):
-            raise BadMessage("a pack without its list")
+            raise BadMessage("the cache pack has no index")
         file.seek(end - length)
         try:
-            listed: Any = json.loads(file.read(length))
-            found = [_entry(path, scope, end - length, *each) for each in listed[:ENTRIES_MAX]]
+            index: Any = json.loads(file.read(length))
+            entries = [_entry(path, scope, end - length, *fields) for fields in index[:ENTRIES_MAX]]
         except (ValueError, TypeError, RecursionError) as error:
-            raise BadMessage(f"a pack with a broken list: {error}") from None
-    return dict(found)
+            raise BadMessage(f"the cache pack has an invalid index: {error}") from None
+    return dict(entries)
 
 
 def _entry(path: Path, scope: str, end: int, key: Any, version: Any, start: Any, length: Any) -> tuple[Cache, FilePart]:
-    is_sound = isinstance(key, str) and isinstance(version, str) and type(start) is int and type(length) is int
-    if not is_sound or not 0 <= start <= start + length <= end:
-        raise ValueError("an entry that lies outside")
+    has_valid_types = isinstance(key, str) and isinstance(version, str) and type(start) is int and type(length) is int
+    if not has_valid_types or not 0 <= start <= start + length <= end:
+        raise ValueError("an entry is malformed or out of bounds")
     return Cache(key, version, scope, Cid(""), 0), FilePart(path, start, length)

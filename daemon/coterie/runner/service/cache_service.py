@@ -1,7 +1,7 @@
-"""The cache service of GitHub's results API (version 2, JSON over Twirp), and the one before it (version 1, REST).
+"""GitHub's cache service: version 2 (the results API, JSON over Twirp) and version 1 (REST).
 
-Source: actions/toolkit, packages/cache/src/generated/results/api/v1/cache.ts, src/cache.ts, src/internal/
-cacheHttpClient.ts.
+Source: actions/toolkit, packages/cache/src/generated/results/api/v1/cache.ts, src/cache.ts and
+src/internal/cacheHttpClient.ts.
 """
 
 import os
@@ -30,15 +30,17 @@ _Key = tuple[str, str]
 
 SMALL_MAX: Final = 8
 LARGE_MAX: Final = 16
-"""So many small and so many large caches of one job stand for themselves. Of more, the others go into a pack. Together
-they leave room for those of the built-in actions."""
+"""The numbers of small and large caches per job that are stored individually. The others go into a pack.
+
+Their sum leaves capacity for the caches of the built-in actions.
+"""
 
 
 class CacheService:
-    """The caches that a run may read, best scope first, and save in the first.
+    """Serves the caches in `scopes`, in order of preference, and saves new caches in the first scope.
 
-    Small ones are gathered in `pack`, and are there for others after `finish`. A key that `is_secret` is refused: all
-    members would see it.
+    Small caches are collected in `pack` and become visible to other jobs after `finish`. Keys for which `is_secret` is
+    true are rejected, because keys are visible to all members.
     """
 
     def __init__(
@@ -62,57 +64,57 @@ class CacheService:
         self._used: dict[Cache, FilePart] = {}
 
     async def finish(self) -> None:
-        """Keeps the small caches. Raises UserError.
+        """Store the small caches. Raise UserError on failure.
 
-        The last ones always stand for themselves: a client may look for the beginning of a key, which is not done in
-        packs, and it writes such an index when it has written all else.
+        The last ones are always stored individually. Packs do not support prefix matching, which clients use to find
+        the index that they write last.
         """
-        alone = list(self._pack.entries.items())[-SMALL_MAX:]
+        individual = list(self._pack.entries.items())[-SMALL_MAX:]
         if len(self._pack.entries) > SMALL_MAX:
             await trio.to_thread.run_sync(self._pack.finish, self._used)
             pack = Cache(secrets.token_hex(16), VERSION, self._scopes[0], Cid(""), 0)
             await self._keep_file(pack, self._pack.path)
-        for cache, part in alone:
+        for cache, part in individual:
             file = part.path.with_name("alone")
             await trio.to_thread.run_sync(copy_part, part, file)
             await self._keep_file(cache, file)
             file.unlink()
 
     async def _keep_file(self, cache: Cache, file: Path) -> None:
-        size = os.path.getsize(file)  # noqa: ASYNC240 - a local file's size is there at once
+        size = os.path.getsize(file)  # noqa: ASYNC240  # stat on a local file is fast
         blob = await trio.to_thread.run_sync(self._store.put_file, file)
         self._store.keep_cache(replace(cache, blob=blob, size_bytes=size))
 
     # -- version 2 ------------------------------------------------------------------------------------------------
 
-    async def create_cache_entry(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Says where the bytes are to go. Raises RequestRefused, also where there is such a cache."""
-        return {"ok": True, "signed_upload_url": await self._reserve(_key(given))}
+    async def create_cache_entry(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Return the upload URL for a new cache. Raise ToolkitHttpError on failure, including if the cache exists."""
+        return {"ok": True, "signed_upload_url": await self._reserve(_key(request))}
 
-    async def finalize_cache_entry_upload(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Keeps what was uploaded. Raises RequestRefused."""
-        await self._keep(_key(given))
+    async def finalize_cache_entry_upload(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Store an uploaded cache. Raise ToolkitHttpError on failure."""
+        await self._keep(_key(request))
         return {"ok": True, "entry_id": "1"}
 
-    async def get_cache_entry_download_url(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Finds the best cache, and says where its bytes are."""
-        keys = [str(given.get("key", "")), *map(str, given.get("restore_keys", ()))]
-        found = await self._find(keys, str(given.get("version", "")))
-        if found is None:
+    async def get_cache_entry_download_url(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Return the download URL of the best matching cache."""
+        keys = [str(request.get("key", "")), *map(str, request.get("restore_keys", ()))]
+        match = await self._find(keys, str(request.get("version", "")))
+        if match is None:
             return {"ok": False}
-        return {"ok": True, "matched_key": found[0].key, "signed_download_url": found[1]}
+        return {"ok": True, "matched_key": match[0].key, "signed_download_url": match[1]}
 
     # -- version 1 ------------------------------------------------------------------------------------------------
 
     async def answer(self, request: HttpRequest) -> Response:
-        """Answers one request of the older kind. Raises RequestRefused."""
+        """Handle a version 1 request. Raise ToolkitHttpError on failure."""
         resource, _, number = request.path.removeprefix(REST).partition("/")
         match request.method, resource:
             case "GET", "cache":
-                found = await self._find(request.query.get("keys", "").split(","), request.query.get("version", ""))
-                if found is None:
+                match = await self._find(request.query.get("keys", "").split(","), request.query.get("version", ""))
+                if match is None:
                     return Response(204)
-                return json_response({"cacheKey": found[0].key, "scope": found[0].scope, "archiveLocation": found[1]})
+                return json_response({"cacheKey": match[0].key, "scope": match[0].scope, "archiveLocation": match[1]})
             case "POST", "caches" if not number:
                 return await self._reserve_numbered(_key(await request.json()))
             case "PATCH", "caches":
@@ -124,7 +126,7 @@ class CacheService:
                 await self._keep(self._numbered(number))
                 return Response(204)
             case _:
-                raise RequestRefused(404, "bad_route", f"no {request.method} {request.path}")
+                raise RequestRefused(404, "bad_route", f"no route for {request.method} {request.path}")
 
     async def _reserve_numbered(self, key: _Key) -> Response:
         await self._reserve(key)
@@ -142,12 +144,14 @@ class CacheService:
 
     async def _reserve(self, key: _Key) -> str:
         if self._is_secret(key[0]):
-            raise RequestRefused(400, "invalid_argument", "the key of the cache holds a secret: take a hash of it")
-        wanted = self._cache(key)
+            raise RequestRefused(
+                400, "invalid_argument", "the cache key contains a secret; use a hash of the secret instead"
+            )
+        target = self._cache(key)
         if (
             key in self._uploads
-            or await self._in_pack(wanted, tuple(self._store.caches()))
-            or await is_kept(self._store, wanted)
+            or await self._in_pack(target, tuple(self._store.caches()))
+            or await is_kept(self._store, target)
         ):
             message = "cache entry with the same key, version, and scope already exists"
             raise RequestRefused(409, "already_exists", message)
@@ -158,7 +162,7 @@ class CacheService:
         upload = self._uploads.pop(key, "none")
         file = self._storage.uploaded(upload)
         try:
-            size = os.path.getsize(file)  # noqa: ASYNC240 - a local file's size is there at once
+            size = os.path.getsize(file)  # noqa: ASYNC240  # stat on a local file is fast
             async with self._packing:
                 is_large = size > SMALL_BYTES_MAX and self._large < LARGE_MAX
                 if not is_large and self._pack.has_room(size):
@@ -172,51 +176,51 @@ class CacheService:
             self._storage.forget(upload)
 
     async def _find(self, keys: Sequence[str], version: str) -> tuple[Cache, str] | None:
-        """The best cache, and where its bytes are; one with the very key comes before all others."""
+        """Return the best matching cache and its download URL. An exact match of the primary key always wins."""
         if len(keys) > KEYS_MAX:
             raise RequestRefused(400, "invalid_argument", f"Keys are limited to a maximum of {KEYS_MAX}.")
-        known = tuple(self._store.caches())
-        found = await self._first(keys, version, known)
-        if found is not None and found[0].key == keys[0]:
-            return found
+        caches = tuple(self._store.caches())
+        match = await self._first(keys, version, caches)
+        if match is not None and match[0].key == keys[0]:
+            return match
         for scope in self._scopes:
-            wanted = Cache(keys[0], version, scope, Cid(""), 0)
-            if part := await self._in_pack(wanted, known):
-                self._used[wanted] = part
-                return wanted, self._storage.download_url(ServedDownload(part))
-        return found
+            target = Cache(keys[0], version, scope, Cid(""), 0)
+            if part := await self._in_pack(target, caches):
+                self._used[target] = part
+                return target, self._storage.download_url(ServedDownload(part))
+        return match
 
-    async def _first(self, keys: Sequence[str], version: str, known: Iterable[Cache]) -> tuple[Cache, str] | None:
-        """The best of those that this job has saved, and of those that stand for themselves."""
-        own = self._pack.entries
-        for cache in matches((*reversed(own), *known), keys, version, self._scopes):
+    async def _first(self, keys: Sequence[str], version: str, caches: Iterable[Cache]) -> tuple[Cache, str] | None:
+        """Return the best match among this job's caches and the individually stored ones."""
+        job_entries = self._pack.entries
+        for cache in matches((*reversed(job_entries), *caches), keys, version, self._scopes):
             try:
-                part = own.get(cache) or FilePart(await self._store.bring(cache.blob), 0, cache.size_bytes)
+                part = job_entries.get(cache) or FilePart(await self._store.bring(cache.blob), 0, cache.size_bytes)
             except UserError:
-                continue  # nobody has it any more
+                continue  # no member has the blob any more
             return cache, self._storage.download_url(ServedDownload(part))
         return None
 
-    async def _in_pack(self, wanted: Cache, known: Iterable[Cache]) -> FilePart | None:
-        """The place of a cache in the pack of this job, or in the newest ones of its scope."""
-        packs = [each for each in known if (each.version, each.scope) == (VERSION, wanted.scope)]
+    async def _in_pack(self, target: Cache, caches: Iterable[Cache]) -> FilePart | None:
+        """Return the byte range of a cache in this job's pack or in the newest packs of its scope."""
+        packs = [cache for cache in caches if (cache.version, cache.scope) == (VERSION, target.scope)]
         for pack in packs[:PACKS_MAX]:
             if pack.blob not in self._earlier:
                 self._earlier[pack.blob] = await self._read(pack)
-        found = (self._earlier[pack.blob].get(wanted) for pack in packs[:PACKS_MAX])
-        return self._pack.entries.get(wanted) or next(filter(None, found), None)
+        parts = (self._earlier[pack.blob].get(target) for pack in packs[:PACKS_MAX])
+        return self._pack.entries.get(target) or next(filter(None, parts), None)
 
     async def _read(self, pack: Cache) -> Mapping[Cache, FilePart]:
         try:
             file = await self._store.bring(pack.blob)
             return await trio.to_thread.run_sync(read_pack_untrusted, file, pack.scope)
         except (UserError, BadMessage):
-            return {}  # nobody has it any more, or it never was one
+            return {}  # unavailable, or not a valid pack
 
     def _cache(self, key: _Key) -> Cache:
-        """A cache without its bytes, which are put beside it."""
+        """Build the metadata of a new cache. Its blob is filled in later."""
         return Cache(key[0], key[1], self._scopes[0], Cid(""), 0)
 
 
-def _key(given: dict[str, Any]) -> _Key:
-    return str(given.get("key", "")), str(given.get("version", ""))
+def _key(request: dict[str, Any]) -> _Key:
+    return str(request.get("key", "")), str(request.get("version", ""))

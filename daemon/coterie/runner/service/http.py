@@ -1,4 +1,4 @@
-"""A small HTTP/1.1 server over h11: requests are read as streams, answers can be parts of files."""
+"""A small HTTP/1.1 server based on h11. Request bodies are streamed, and a response body can be part of a file."""
 
 import json
 import os
@@ -19,7 +19,7 @@ STRANGER_S_MAX: Final = 30.0
 
 
 class RequestRefused(Exception):
-    """The answer is an error, which the toolkit shows as `msg`."""
+    """An error response. The toolkit displays the message, which is sent as `msg`."""
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(message)
@@ -28,7 +28,7 @@ class RequestRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """One request; `body` can be read once. Names of headers are in lower case."""
+    """An HTTP request. `body` can be read only once. Header names are in lower case."""
 
     method: str
     path: str
@@ -37,28 +37,28 @@ class HttpRequest:
     body: AsyncIterator[bytes]
 
     async def whole(self) -> bytes:
-        """The body, if it is no larger than a message may be. Raises RequestRefused."""
+        """Read the whole body. Raise ToolkitHttpError if it exceeds BODY_BYTES_MAX."""
         data = b""
         async for chunk in self.body:
             data += chunk
             if len(data) > BODY_BYTES_MAX:
-                raise RequestRefused(413, "resource_exhausted", f"more than {BODY_BYTES_MAX} bytes")
+                raise RequestRefused(413, "resource_exhausted", f"the request body exceeds {BODY_BYTES_MAX} bytes")
         return data
 
     async def json(self) -> dict[str, Any]:
-        """The object in the body; names that we do not know are the affair of others. Raises RequestRefused."""
+        """Parse the body as a JSON object, allowing unknown keys. Raise ToolkitHttpError if it is invalid."""
         try:
             value: object = json.loads(await self.whole() or b"{}")
         except ValueError as error:
-            raise RequestRefused(400, "malformed", f"not JSON: {error}") from None
+            raise RequestRefused(400, "malformed", f"the request body is not valid JSON: {error}") from None
         if not isinstance(value, dict):
-            raise RequestRefused(400, "malformed", "not an object")
+            raise RequestRefused(400, "malformed", "the request body is not a JSON object")
         return cast("dict[str, Any]", value)
 
 
 @dataclass(frozen=True, slots=True)
 class FilePart:
-    """`length` bytes of a file from `start` on."""
+    """The `length` bytes of a file that begin at offset `start`."""
 
     path: Path
     start: int
@@ -67,7 +67,7 @@ class FilePart:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An answer. Its body is bytes, or a part of a file."""
+    """An HTTP response. The body is either bytes or part of a file."""
 
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -78,37 +78,36 @@ Answer = Callable[[HttpRequest], Awaitable[Response]]
 
 
 def json_response(value: object, status: int = 200) -> Response:
-    """An answer in JSON."""
     return Response(status, {"content-type": "application/json"}, json.dumps(value).encode())
 
 
 async def serve_strangers(
     listeners: list[trio.SocketListener],
-    answer: Answer,
-    secured: Callable[[trio.SocketStream], trio.abc.Stream | None] = lambda stream: stream,
+    handler: Answer,
+    wrap_stream: Callable[[trio.SocketStream], trio.abc.Stream | None] = lambda stream: stream,
 ) -> None:
-    """Serves whoever reaches a port until cancelled: STRANGERS_MAX at a time, and none for longer than STRANGER_S_MAX.
+    """Serve untrusted clients until cancelled, limiting the number and duration of connections.
 
-    `secured` adds TLS; where it returns None, the connection is closed.
+    `wrap_stream` adds TLS. If it returns None, the connection is closed.
     """
-    places = trio.Semaphore(STRANGERS_MAX)
+    slots = trio.Semaphore(STRANGERS_MAX)
 
     async def serve(stream: trio.SocketStream) -> None:
-        around = secured(stream) if places.value else None
-        if around is None:
+        wrapped = wrap_stream(stream) if slots.value else None
+        if wrapped is None:
             await trio.aclose_forcefully(stream)
             return
-        async with places:
+        async with slots:
             with trio.move_on_after(STRANGER_S_MAX):
-                await serve_connection(around, answer)
+                await serve_connection(wrapped, handler)
 
     await trio.serve_listeners(serve, listeners)
 
 
-async def serve_connection(stream: trio.abc.Stream, answer: Answer) -> None:
-    """Answers the requests of one connection until the other side has enough, or says nonsense.
+async def serve_connection(stream: trio.abc.Stream, handler: Answer) -> None:
+    """Serve the requests of one connection until the client closes it or violates the protocol.
 
-    Whatever it sends costs it this connection, and others nothing.
+    Invalid input closes only this connection.
     """
     connection = h11.Connection(h11.SERVER)
     async with stream:
@@ -118,16 +117,16 @@ async def serve_connection(stream: trio.abc.Stream, answer: Answer) -> None:
                     event = await _next(connection, stream)
                 if not isinstance(event, h11.Request):
                     return
-                await _answer_one(connection, stream, event, answer)
+                await _answer_one(connection, stream, event, handler)
                 if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
                     return
                 connection.start_next_cycle()
         except (h11.RemoteProtocolError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             return
-        except Exception:  # noqa: BLE001 - a fault of ours must not end the daemon for whoever can reach the port
-            import structlog  # takes longer than many a job
+        except Exception:  # noqa: BLE001  # a handler bug must not let a client crash the daemon
+            import structlog  # lazy: the import takes longer than many jobs
 
-            structlog.get_logger(__name__).exception("a connection failed")
+            structlog.get_logger(__name__).exception("connection handler failed")
 
 
 async def _next(connection: h11.Connection, stream: trio.abc.Stream) -> object:
@@ -145,20 +144,20 @@ async def _body(connection: h11.Connection, stream: trio.abc.Stream) -> AsyncIte
         yield bytes(event.data)
 
 
-async def _answer_one(connection: h11.Connection, stream: trio.abc.Stream, event: h11.Request, answer: Answer) -> None:
+async def _answer_one(connection: h11.Connection, stream: trio.abc.Stream, event: h11.Request, handler: Answer) -> None:
     try:
         target = urlsplit(event.target.decode("ascii", "replace"))
     except ValueError as error:
-        raise h11.RemoteProtocolError(f"the target is no address: {error}") from None
+        raise h11.RemoteProtocolError(f"invalid request target: {error}") from None
     headers = {name.decode("ascii").lower(): value.decode("latin-1") for name, value in event.headers}
     body = _body(connection, stream)
     query = dict(parse_qsl(target.query, keep_blank_values=True))
     request = HttpRequest(event.method.decode("ascii"), unquote(target.path), query, headers, body)
     try:
-        response = await answer(request)
+        response = await handler(request)
     except RequestRefused as error:
         response = json_response({"code": error.code, "msg": str(error)}, error.status)
-    async for _ in body:  # what was not wanted must still be out of the way
+    async for _ in body:  # drain the unread body
         pass
     length = response.body.length if isinstance(response.body, FilePart) else len(response.body)
     head = {"content-length": str(length), **response.headers}
@@ -174,13 +173,13 @@ async def _send_body(connection: h11.Connection, stream: trio.abc.Stream, body: 
         return
     file = os.open(body.path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        at, end = body.start, body.start + body.length
-        while at < end:
-            chunk = os.pread(file, min(CHUNK_BYTES, end - at), at)
+        offset, end = body.start, body.start + body.length
+        while offset < end:
+            chunk = os.pread(file, min(CHUNK_BYTES, end - offset), offset)
             if not chunk:
-                raise trio.BrokenResourceError("the file has shrunk")
+                raise trio.BrokenResourceError("the file was truncated while it was being sent")
             await _send(connection, stream, h11.Data(data=chunk))
-            at += len(chunk)
+            offset += len(chunk)
     finally:
         os.close(file)
 

@@ -1,4 +1,4 @@
-"""The calls of the cache service as protobuf, which clients other than GitHub's own toolkit speak: sccache, for one.
+"""The protobuf encoding of the cache service's calls, used by third-party clients such as sccache.
 
 Source: actions/toolkit, packages/cache/src/generated/results/api/v1/cache.ts; twitchtv.github.io/twirp/docs/spec_v7.
 """
@@ -12,14 +12,14 @@ from coterie_protocols.formats.protobuf import fields_untrusted, sized, varint
 
 PROTOBUF: Final = "application/protobuf"
 _TEXT: Final = 2
-"""The wire type of texts; that of numbers is 0."""
+"""The protobuf wire type of strings. Integers have wire type 0."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Form:
-    """The names of what a call is given, texts all of them, and of what it answers; `repeated` may come several times.
+    """The field numbers of a call's request and response. All request fields are strings.
 
-    What is not named here, such as what the caller says of its own repository, nobody looks at.
+    `repeated` names the repeated fields. Unlisted fields, such as the caller's repository metadata, are ignored.
     """
 
     given: Mapping[int, str]
@@ -39,33 +39,33 @@ _FORMS: Final = {
 
 
 def read_call_untrusted(call: str, data: bytes) -> dict[str, Any]:
-    """Reads the arguments of a call, as its JSON would have them. Raises BadMessage, also for unknown calls."""
-    form = _form(call)
-    given: dict[str, Any] = {name: [] for name in form.repeated}
+    """Decode a request into the same form as its JSON encoding. Raise BadMessage if it is invalid or unknown."""
+    schema = _form(call)
+    request: dict[str, Any] = {name: [] for name in schema.repeated}
     for number, value in fields_untrusted(data):
-        name = form.given.get(number)
+        name = schema.given.get(number)
         if name is None or not isinstance(value, bytes):
             continue
         text = value.decode("utf-8", "replace")
-        if name in form.repeated:
-            given[name].append(text)
+        if name in schema.repeated:
+            request[name].append(text)
         else:
-            given[name] = text
-    return given
+            request[name] = text
+    return request
 
 
-def write_answer(call: str, answer: Mapping[str, Any]) -> bytes:
-    """The answer to a call. Numbers that JSON writes as texts are numbers here."""
-    numbers, written = _form(call).answer, b""
-    for name, value in answer.items():
+def write_answer(call: str, response: Mapping[str, Any]) -> bytes:
+    """Encode a response. Integers that are strings in JSON are encoded as varints."""
+    numbers, encoded = _form(call).answer, b""
+    for name, value in response.items():
         if isinstance(value, bool) or name == "entry_id":
-            written += varint(numbers[name] << 3) + varint(int(value))
+            encoded += varint(numbers[name] << 3) + varint(int(value))
         else:
-            written += varint(numbers[name] << 3 | _TEXT) + sized(str(value).encode())
-    return written
+            encoded += varint(numbers[name] << 3 | _TEXT) + sized(str(value).encode())
+    return encoded
 
 
 def _form(call: str) -> _Form:
     if call not in _FORMS:
-        raise BadMessage(f"{call} is known as JSON alone")
+        raise BadMessage(f"{call} supports only JSON")
     return _FORMS[call]

@@ -1,4 +1,4 @@
-"""The server of one job: who may speak to it, and what answers which address."""
+"""The toolkit server of one job: startup, authentication and routing."""
 
 import base64
 import hashlib
@@ -29,43 +29,43 @@ from coterie_protocols.errors import BadMessage, UserError
 _TWIRP: Final = "/twirp/github.actions.results.api.v1."
 LOOPBACK: Final = "127.0.0.1"
 BRIDGE: Final = "docker0"
-"""The network interface that Docker makes for its containers."""
+"""The bridge interface that Docker creates for its containers."""
 TOKEN_S: Final = 30 * 24 * 3600
-"""Longer than any job; the service ends with its job anyway."""
+"""The token's lifetime, longer than any job. The service stops with its job anyway."""
 CLOCKS_APART_S_MAX: Final = 3600
-"""A builder may run in a virtual machine, with a clock of its own."""
+"""The tolerated clock skew. A builder may run in a virtual machine with a different clock."""
 _READ, _WRITE = 1, 2
 _LAST: Final = {"connection": "close"}
-"""actions/cache of versions 2 and 3 leaves answers unread, and would wait for their connections when it has saved."""
+"""actions/cache v2 and v3 leave responses unread, and would hang on the open connections after saving."""
 _Call = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
 def reachable_address(level: str) -> str:
-    """The address where actions find the service, and what they start.
+    """Return an address at which actions and their subprocesses can reach the service.
 
-    With isolation `host` jobs can use Docker, whose builders run in containers: they reach this machine by the bridge
-    alone. All others are kept to the loopback.
+    With isolation `host`, jobs can use Docker, whose builders run in containers and reach the host only through the
+    bridge. All other jobs use loopback.
     """
     if level != "host":
         return LOOPBACK
-    import psutil  # takes longer than many a job
+    import psutil  # lazy: the import takes longer than many jobs
 
     addresses = psutil.net_if_addrs().get(BRIDGE, [])
-    return next((each.address for each in addresses if each.family == socket.AF_INET), LOOPBACK)
+    return next((entry.address for entry in addresses if entry.family == socket.AF_INET), LOOPBACK)
 
 
 class ToolkitService:
-    """Listens once somebody asks for its variables, and until the context of `opened` is left.
+    """Serves GitHub's toolkit for one job, from the first call of `get_variables` until the `open` context exits.
 
-    `folder` is for the service alone; `scopes` are the git refs whose caches the job may read, its own first.
-    Uploads take `bytes_max` at most. No cache is kept under a key that `is_secret`. `open_port` lets the job reach a
-    port of this machine's loopback. It listens at `address`, see `reachable_address`.
+    `directory` is private to the service. `scopes` lists the cache scopes that the job may read, its own first. Uploads
+    are limited to `bytes_max`. Cache keys for which `is_secret` is true are rejected. `open_port` makes a host loopback
+    port reachable from the job. For `address`, see `reachable_address`.
     """
 
     def __init__(
         self,
         store: ArtifactStore,
-        folder: Path,
+        directory: Path,
         run: str,
         job: str,
         scopes: Sequence[str],
@@ -80,7 +80,7 @@ class ToolkitService:
         self._open_port = open_port
         self._nursery: trio.Nursery
         self._store = store
-        self._folder = folder
+        self._folder = directory
         self._run, self._job = run, hashlib.sha256(job.encode()).hexdigest()[:32]
         self._scopes = scopes
         self._starting = trio.Lock()
@@ -90,7 +90,7 @@ class ToolkitService:
 
     @asynccontextmanager
     async def opened(self) -> AsyncGenerator[Self]:
-        """While it is open it can be started; what it had on disk is gone afterwards."""
+        """Allow the service to start within this context. On exit, stop it and remove its files."""
         async with trio.open_nursery() as self._nursery:
             try:
                 yield self
@@ -106,12 +106,15 @@ class ToolkitService:
         try:
             await caches.finish()
         except UserError as error:
-            import structlog  # takes longer than many a job
+            import structlog  # lazy: the import takes longer than many jobs
 
-            structlog.get_logger(__name__).warning("caches not kept", job=self._job, reason=error.message)
+            structlog.get_logger(__name__).warning("failed to store caches", job=self._job, reason=error.message)
 
     async def variables(self) -> Mapping[str, str]:
-        """The variables by which actions find the service. Raises DiskFailed, JobStepFailed."""
+        """Start the service if necessary, and return the variables through which actions find it.
+
+        Raise DiskFailed or JobStepFailed on failure.
+        """
         async with self._starting:
             if not self._variables:
                 self._variables = await self._start()
@@ -154,7 +157,6 @@ class _Routes:
         }
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        """Serves one connection."""
         await serve_connection(stream, self._answer)
 
     async def _answer(self, request: HttpRequest) -> Response:
@@ -162,27 +164,27 @@ class _Routes:
             if request.path.startswith(PATH):
                 return await self._storage.answer(request)
             if not hmac.compare_digest(request.headers.get("authorization", "").encode(), self._authorization):
-                raise RequestRefused(401, "unauthenticated", "the token is not that of this job")
+                raise RequestRefused(401, "unauthenticated", "invalid token for this job")
             if request.path.startswith(REST):
-                answer = await self._caches.answer(request)
-                return replace(answer, headers={**answer.headers, **_LAST})
+                response = await self._caches.answer(request)
+                return replace(response, headers={**response.headers, **_LAST})
             name = request.path.removeprefix(_TWIRP)
             if name not in self._calls:
-                raise RequestRefused(404, "bad_route", f"no {request.method} {request.path}")
+                raise RequestRefused(404, "bad_route", f"no route for {request.method} {request.path}")
             if request.headers.get("content-type") != PROTOBUF:
                 return json_response(await self._calls[name](await request.json()))
-            told = await self._calls[name](read_call_untrusted(name, await request.whole()))
-            return Response(200, {"content-type": PROTOBUF}, write_answer(name, told))
+            result = await self._calls[name](read_call_untrusted(name, await request.whole()))
+            return Response(200, {"content-type": PROTOBUF}, write_answer(name, result))
         except BadMessage as error:
             raise RequestRefused(400, "malformed", str(error)) from None
-        except UserError as error:  # of the disk
+        except UserError as error:  # a disk error
             raise RequestRefused(507, "resource_exhausted", error.message) from None
 
 
 def _token(run: str, job: str, scopes: Sequence[str]) -> str:
-    """A JSON Web Token (RFC 7519): clients read it, to us it is a secret word, and its signature is none.
+    """Create a JSON Web Token (RFC 7519). Clients parse it, but the service treats it as an opaque secret.
 
-    GitHub's toolkit looks for `scp`, BuildKit for the scopes that may be read and written and for the time.
+    The signature is random. GitHub's toolkit reads `scp`; BuildKit reads the cache scopes and the validity period.
     """
     now = unix_ms() // 1000
     access = [

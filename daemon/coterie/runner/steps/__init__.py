@@ -1,1 +1,1 @@
-"""Runs the steps of a job: decides their `if`, evaluates their templates, runs scripts and takes what they leave."""
+"""Runs the steps of a job: evaluates their `if` and templates, runs their scripts, and collects their results."""

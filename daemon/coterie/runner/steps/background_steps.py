@@ -1,6 +1,6 @@
-"""Steps with `background: true`, and the steps that wait for them or stop them.
+"""Steps with `background: true`, and the steps that wait for them or cancel them.
 
-Others see what such a step came to only when somebody has waited for it. Source: actions/runner,
+The results of a background step become visible only after another step has waited for it. Source: actions/runner,
 src/Runner.Worker/BackgroundStepCoordinator.cs.
 """
 
@@ -13,7 +13,7 @@ import trio
 from coterie.runner.steps.step_use import JobStepFailed, StepUse
 
 AT_ONCE_MAX: Final = 10
-"""More of them wait for their turn."""
+"""The maximum number of concurrent background steps. Further ones are queued."""
 
 
 @dataclass(slots=True)
@@ -26,7 +26,7 @@ class _Started:
 
 
 class BackgroundSteps:
-    """The background steps of one job; they end with `nursery`."""
+    """The background steps of one job. They run in `nursery`."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -35,16 +35,16 @@ class BackgroundSteps:
 
     @property
     def has_unawaited(self) -> bool:
-        """Are there steps that nobody has waited for?"""
+        """Whether any background step has not been waited for."""
         return any(not started.is_waited_for for started in self._started.values())
 
     @property
     def failed_before_stop(self) -> list[StepUse]:
-        """The steps that had failed when somebody stopped them: they fail the job, but only once its steps are over."""
-        return [each.use for each in self._started.values() if each.is_stopped and each.use.conclusion == "failure"]
+        """The steps that had already failed when they were stopped. They fail the job after its last step."""
+        return [entry.use for entry in self._started.values() if entry.is_stopped and entry.use.conclusion == "failure"]
 
     def start(self, use: StepUse, run: Callable[[], Awaitable[None]]) -> None:
-        """Begins a step without waiting for it."""
+        """Start a step without waiting for it."""
         started = self._started[use.step.id.lower()] = _Started(use)
         self._nursery.start_soon(self._run, started, run)
 
@@ -55,18 +55,18 @@ class BackgroundSteps:
         started.ended.set()
 
     async def wait(self, ids: Collection[str] = ()) -> None:
-        """Waits for steps, or for all that nobody has waited for. Raises JobStepFailed if one of them failed."""
+        """Wait for the steps in `ids`, or for all that have not been waited for. Raise JobStepFailed if one failed."""
         named = [self._started[id_.lower()] for id_ in ids if id_.lower() in self._started]
-        waited = named if ids else [each for each in self._started.values() if not each.is_waited_for]
-        for each in waited:
-            await each.ended.wait()
-        failed = [each.use for each in waited if _collect(each)]
+        waited = named if ids else [entry for entry in self._started.values() if not entry.is_waited_for]
+        for entry in waited:
+            await entry.ended.wait()
+        failed = [entry.use for entry in waited if _collect(entry)]
         if failed:
             names = ", ".join(f"'{use.step.name or use.step.id}'" for use in failed)
-            raise JobStepFailed(f"background steps failed: {names}", told=True)  # each has told why
+            raise JobStepFailed(f"background steps failed: {names}", told=True)  # each step logged its own error
 
     async def stop(self, id_: str) -> None:
-        """Stops a step, which is no failure of the job."""
+        """Stop a step without failing the job."""
         started = self._started.get(id_.lower())
         if started is None:
             return
@@ -77,7 +77,7 @@ class BackgroundSteps:
 
 
 def _collect(started: _Started) -> bool:
-    """Lets the others see what a step came to; returns whether it fails them."""
+    """Publish a step's results. Return whether the step should fail the step that waits for it."""
     use = started.use
     if not started.is_waited_for:
         started.is_waited_for = True

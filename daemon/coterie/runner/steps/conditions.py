@@ -1,4 +1,4 @@
-"""Decides `if`, and says what it saw."""
+"""Evaluates `if` conditions and explains why they are false."""
 
 import json
 from collections.abc import Mapping
@@ -27,14 +27,14 @@ _SHOWN_MAX = 6
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The decision on an `if`; if it is no, the reason in one line, with the values that the condition read."""
+    """The result of an `if`. If it is false, `reason` is a one-line explanation with the values that it read."""
 
     holds: bool
     why: str = ""
 
 
 def status_functions(progress: Progress) -> dict[str, Function]:
-    """success, failure, cancelled and always, as they stand."""
+    """Return the functions `success`, `failure`, `cancelled` and `always` for the given status."""
     return {
         "success": lambda *_: progress == "success",
         "failure": lambda *_: progress == "failure",
@@ -44,25 +44,25 @@ def status_functions(progress: Progress) -> dict[str, Function]:
 
 
 def needs_functions(results: Mapping[str, Status], cancelled: bool = False) -> dict[str, Function]:
-    """The status functions of a job that has not begun, from the results of all jobs before it, by key.
+    """Return the status functions for a job's `if`, given the results of its dependencies by key.
 
-    `cancelled` tells whether its run is.
+    `cancelled` indicates whether the run has been cancelled.
     """
 
-    def named(names: tuple[Json, ...]) -> list[Status]:
+    def select_results(names: tuple[Json, ...]) -> list[Status]:
         keys = {str(name).lower() for name in names}
         return [result for key, result in results.items() if not keys or key.lower() in keys]
 
     return {
-        "success": lambda *names: not cancelled and all(result == "success" for result in named(names)),
-        "failure": lambda *names: "failure" in named(names),
+        "success": lambda *names: not cancelled and all(result == "success" for result in select_results(names)),
+        "failure": lambda *names: "failure" in select_results(names),
         "cancelled": lambda *_: cancelled,
         "always": lambda *_: True,
     }
 
 
 def decide(if_: str | None, contexts: Mapping[str, Json], functions: Mapping[str, Function]) -> Decision:
-    """Evaluates an `if`; absent, or without a status function, it asks for success. Raises ExpressionError."""
+    """Evaluate an `if`. Without a status function, `success()` is implied. Raise ExpressionError on failure."""
     source = condition_source(if_ or "")
     if condition(source, contexts, functions):
         return Decision(True)
@@ -72,26 +72,26 @@ def decide(if_: str | None, contexts: Mapping[str, Json], functions: Mapping[str
 def _explain(source: str, contexts: Mapping[str, Json], functions: Mapping[str, Function]) -> str:
     expression = parse_expression(source)
     implied = not has_status_function(expression)
-    asked = source if not implied else f"success() && ({source})" if source else "success()"
-    seen = [f"success() is {_show(evaluate('success()', contexts, functions))}"] if source and implied else []
-    seen += [f"{path} is {_show(value)}" for path, value in _values_read(expression, contexts).items()]
-    because = f" ({', '.join(seen[:_SHOWN_MAX])})" if seen else ""
-    return f"the condition {asked} is false{because}"
+    effective = source if not implied else f"success() && ({source})" if source else "success()"
+    details = [f"success() is {_show(evaluate('success()', contexts, functions))}"] if source and implied else []
+    details += [f"{path} is {_show(value)}" for path, value in _values_read(expression, contexts).items()]
+    suffix = f" ({', '.join(details[:_SHOWN_MAX])})" if details else ""
+    return f"the condition {effective} is false{suffix}"
 
 
 def _values_read(expression: Expression, contexts: Mapping[str, Json]) -> dict[str, Json]:
-    """The paths like `needs.build.result` in an expression, and what they stand for."""
+    """Return the value of each context path, such as `needs.build.result`, in an expression."""
     nodes = list(walk(expression.tree))
     inner = {id(node.target) for node in nodes if isinstance(node, Index)}
-    found: dict[str, Json] = {}
+    values: dict[str, Json] = {}
     for node in nodes:
         path = _path(node) if id(node) not in inner else None
         if path is not None:
             try:
-                found[path] = evaluate(Expression(path, node), contexts)
+                values[path] = evaluate(Expression(path, node), contexts)
             except ExpressionError:
-                continue  # the condition as a whole had a value; a side branch may have none
-    return found
+                continue  # a short-circuited operand may fail to evaluate
+    return values
 
 
 def _path(node: Node) -> str | None:

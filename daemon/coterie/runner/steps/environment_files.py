@@ -1,4 +1,4 @@
-"""GITHUB_OUTPUT, GITHUB_ENV, GITHUB_PATH, GITHUB_STATE, GITHUB_STEP_SUMMARY: what a step says through files.
+"""The environment files of a step: GITHUB_OUTPUT, GITHUB_ENV, GITHUB_PATH, GITHUB_STATE and GITHUB_STEP_SUMMARY.
 
 Source: actions/runner, src/Runner.Worker/FileCommandManager.cs.
 """
@@ -15,17 +15,17 @@ ENV_BLOCKED: Final = frozenset({"NODE_OPTIONS"})
 
 
 class BadFileCommand(Exception):
-    """A step wrote what cannot be read: the step fails with this text."""
+    """An environment file is malformed. The step fails with this message."""
 
 
 def key_values(text: str) -> Iterator[tuple[str, str]]:
-    """The pairs of `name=value` lines and `name<<DELIMITER` blocks, in order. What comes before a bad one counts.
+    """Yield the `name=value` lines and `name<<DELIMITER` blocks in order.
 
-    Raises BadFileCommand.
+    Raise BadFileCommand at the first malformed entry, after yielding the entries before it.
     """
-    at = 0
-    while at < len(text):
-        line, at, _ = _line(text, at)
+    position = 0
+    while position < len(text):
+        line, position, _ = _line(text, position)
         if not line:
             continue
         heredoc, equals = line.find("<<"), line.find("=")
@@ -33,7 +33,7 @@ def key_values(text: str) -> Iterator[tuple[str, str]]:
             name, _, delimiter = line.partition("<<")
             if not name or not delimiter:
                 raise BadFileCommand(f"Invalid format '{line}'. Name must not be empty and delimiter must not be empty")
-            value, at = _block(text, at, delimiter)
+            value, position = _block(text, position, delimiter)
         elif equals >= 0:
             name, _, value = line.partition("=")
             if not name:
@@ -43,37 +43,37 @@ def key_values(text: str) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
-def _block(text: str, at: int, delimiter: str) -> tuple[str, int]:
-    start = end = at
+def _block(text: str, position: int, delimiter: str) -> tuple[str, int]:
+    start = end = position
     while True:
-        if at >= len(text):
+        if position >= len(text):
             raise BadFileCommand(f"Invalid value. Matching delimiter not found '{delimiter}'")
-        line, at, ended = _line(text, at)
+        line, position, has_newline = _line(text, position)
         if line == delimiter:
-            return text[start:end], at
-        if not ended:
+            return text[start:end], position
+        if not has_newline:
             raise BadFileCommand("Invalid value. EOF marker missing new line.")
-        end = at - 1
+        end = position - 1
 
 
-def _line(text: str, at: int) -> tuple[str, int, bool]:
-    """The line at `at`, where the next begins, and whether a newline ended it."""
-    end = text.find("\n", at)
-    return (text[at:], len(text), False) if end < 0 else (text[at:end], end + 1, True)
+def _line(text: str, position: int) -> tuple[str, int, bool]:
+    """Return the line at `position`, the position of the next line, and whether the line ends with a newline."""
+    end = text.find("\n", position)
+    return (text[position:], len(text), False) if end < 0 else (text[position:end], end + 1, True)
 
 
 def paths(text: str) -> list[str]:
-    """The entries of a GITHUB_PATH file, in order."""
+    """Return the entries of a GITHUB_PATH file, in order."""
     return [line for line in text.splitlines() if line]
 
 
-def with_path_added(before: Iterable[str], added: Sequence[str]) -> list[str]:
-    """The prepended entries, newest first; one that is added again moves to the front."""
-    return list(dict.fromkeys((*reversed(added), *before)))
+def with_path_added(existing: Iterable[str], added: Sequence[str]) -> list[str]:
+    """Return the PATH additions, newest first. An entry that is added again moves to the front."""
+    return list(dict.fromkeys((*reversed(added), *existing)))
 
 
 class EnvironmentFiles:
-    """The five files of one step."""
+    """The five environment files of one step."""
 
     def __init__(self, exchange: ExchangeFolder, step: int) -> None:
         self._exchange = exchange
@@ -82,11 +82,11 @@ class EnvironmentFiles:
             exchange.make(name)
 
     def context(self) -> dict[str, str]:
-        """The paths of the files, for the `github` context and the GITHUB_ variables that are made of it."""
+        """Return the file paths for the `github` context, from which the GITHUB_ variables are derived."""
         return {kind: self._exchange.path(name) for kind, name in self._names.items()}
 
     def text(self, kind: str) -> str:
-        """The step's text, without a byte order mark; empty if it removed the file. Raises BadFileCommand."""
+        """Return a file's text without a BOM, or "" if the step deleted it. Raise BadFileCommand if it is too large."""
         bytes_max = SUMMARY_BYTES_MAX if kind == "step_summary" else FILE_BYTES_MAX
         data = self._exchange.read(self._names[kind], bytes_max)
         if len(data) > bytes_max:
@@ -94,10 +94,10 @@ class EnvironmentFiles:
         return data.removeprefix(b"\xef\xbb\xbf").decode("utf-8", "replace")
 
     def size_bytes(self, kind: str) -> int:
-        """The number of bytes that the step wrote."""
+        """Return the number of bytes that the step wrote to a file."""
         return self._exchange.size_bytes(self._names[kind])
 
     def remove(self) -> None:
-        """Removes the files; a step that comes later has its own."""
+        """Remove the files. Each later step gets new ones."""
         for name in self._names.values():
             self._exchange.remove(name)

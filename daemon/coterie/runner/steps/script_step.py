@@ -1,4 +1,4 @@
-"""Runs the script of a `run` step, by the command lines that GitHub's runner builds.
+"""Runs the script of a `run` step with the same command line as GitHub's runner.
 
 Source: actions/runner, src/Runner.Worker/Handlers/ScriptHandler.cs and ScriptHandlerHelpers.cs.
 """
@@ -30,43 +30,45 @@ _EXTENSIONS: Final = {"bash": ".sh", "sh": ".sh", "python": ".py", "pwsh": ".ps1
 
 
 class BadShell(Exception):
-    """The `shell` of a step cannot be used; the text says why."""
+    """The `shell` of a step is invalid. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShellCommand:
-    """A program and its arguments; `display` is the line for the log, with `{0}` in the place of the script."""
+    """A program and its arguments. `display` is the command for the log, with `{0}` in place of the script."""
 
     argv: tuple[str, ...]
     display: str
 
 
 PATH_BYTES_MAX: Final = 32 * 4096 - len("PATH=") - 1
-"""Linux gives no program a longer one."""
+"""The longest PATH that Linux can pass to a program."""
 
 
 async def run_script(step: StepContext) -> None:
-    """Runs it to its end. Raises ExpressionError, JobStepFailed."""
+    """Run the step's script to completion. Raise ExpressionError or JobStepFailed on failure."""
     files = open_files(step)
-    # A script is no action: that of a composite one finds these in its `env` alone.
+    # A script is not an action. Inside a composite action, these values are available only through `env`.
     step.github.update(action_repository="", action_ref="")
-    given, defaults = step.use.step, step.scope.defaults
-    text, shell, folder = await step.evaluated(
-        lambda: (step.text(given.run), step.text(given.shell), step.text(given.working_directory))
+    definition, defaults = step.use.step, step.scope.defaults
+    text, shell, directory = await step.evaluated(
+        lambda: (step.text(definition.run), step.text(definition.shell), step.text(definition.working_directory))
     )
     env, workspace = step.variables(), step.job.setting.workspace
     command = await _command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
     await step.begin((*text.strip().splitlines(), f"shell: {command.display}", *listed("env", step.env)))
-    # One that the step gives counts, even if it comes to nothing.
-    where = workspace.source / (folder if given.working_directory is not None else defaults.working_directory or "")
-    await run_process(step, files, JobCommand(command.argv, env, where), step.output.error)
+    # The step's working-directory overrides the default even if it evaluates to an empty string.
+    cwd = workspace.source / (
+        directory if definition.working_directory is not None else defaults.working_directory or ""
+    )
+    await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)
 
 
 async def _command(step: StepContext, text: str, shell: str | None, search_path: str) -> ShellCommand:
     if (size := len(os.fsencode(search_path))) > PATH_BYTES_MAX:
         raise JobStepFailed(
-            f"PATH has {size:,} bytes, and no program can start with more than {PATH_BYTES_MAX:,}: "
-            "write less to GITHUB_PATH"
+            f"PATH is {size:,} bytes long, but programs cannot start with more than {PATH_BYTES_MAX:,}; add fewer "
+            "entries to GITHUB_PATH"
         )
     exchange = step.job.exchange
     name, data = script_of(shell, text, f"script_{step.job.next_number()}")
@@ -74,7 +76,7 @@ async def _command(step: StepContext, text: str, shell: str | None, search_path:
         exchange.make(name, data)
         if step.job.tools.containers.job is not None:
             return shell_command(shell or "sh", exchange.path(name), search_path, find=lambda program, _: program)
-        # Steps name the folders: there may be thousands, and some on a disk that does not answer.
+        # Search in a thread: steps control PATH, which may have thousands of entries or an unresponsive file system.
         path = exchange.path(name)
         command = await trio.to_thread.run_sync(shell_command, shell, path, search_path, abandon_on_cancel=True)
         return command if shell is None else _found_by_job(shell, command)
@@ -86,16 +88,16 @@ _FIND: Final = 'command -v "$0" >/dev/null || { echo "::error::$0: command not f
 
 
 def _found_by_job(shell: str, command: ShellCommand) -> ShellCommand:
-    """Lets the job look for the program: it may be in a /tmp of the job's own, or installed by a step with `sudo`."""
+    """Look up the shell inside the job, since it may be in the job's private /tmp or installed with `sudo`."""
     name = shell.split()[0]
     argv = command.argv if name in _EVERYWHERE else ("/bin/sh", "-c", _FIND, name, *command.argv[1:])
     return replace(command, argv=argv)
 
 
 def find_program(name: str, search_path: str) -> str | None:
-    """The program that a shell would run under that name."""
-    for folder in search_path.split(":"):
-        path = os.path.join(folder, name)
+    """Return the path that a shell would resolve `name` to, or None."""
+    for directory in search_path.split(":"):
+        path = os.path.join(directory, name)
         if os.access(path, os.X_OK) and not os.path.isdir(path):
             return os.path.abspath(path)
     return None
@@ -104,9 +106,12 @@ def find_program(name: str, search_path: str) -> str | None:
 def shell_command(
     shell: str | None, script: str, search_path: str, find: Callable[[str, str], str | None] = find_program
 ) -> ShellCommand:
-    """The command for `script`. Without a shell bash without pipefail if there is one, else sh. Raises BadShell."""
+    """Return the command that runs `script`. Raise BadShell if `shell` is invalid.
+
+    The default shell is bash without pipefail, or sh if bash is not installed.
+    """
     if shell is None:
-        # GitHub's runner leaves pipefail off unless the workflow says `shell: bash`.
+        # GitHub's runner enables pipefail only if the workflow specifies `shell: bash`.
         program = find("bash", search_path)
         return _shell_command("-e {0}", script, program or find("sh", search_path) or "sh")
     name, _, arguments = shell.strip().partition(" ")
@@ -120,7 +125,9 @@ def shell_command(
 
 
 def script_of(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
-    """The name of a script's file, with the extension that its shell wants, and its bytes: UTF-8 without a BOM."""
+    """Return the script's file name, with the extension that its shell needs, and its content as UTF-8 without a
+    BOM.
+    """
     program = (shell or "sh").strip().partition(" ")[0]
     if program in ("pwsh", "powershell"):
         text = (
@@ -132,10 +139,10 @@ def script_of(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
 
 def _shell_command(arguments: str, script: str, program: str) -> ShellCommand:
     try:
-        # The path is put in after the split: it may hold blanks. Within pwsh's quotes it stands in the middle.
+        # Substitute the path after splitting, since it may contain spaces. For pwsh it is embedded in an argument.
         words = [word.replace("{0}", script) for word in _words(arguments)]
     except ValueError as error:
-        raise BadShell(f"the shell {program} {arguments!r}: {error}") from None
+        raise BadShell(f"cannot parse the arguments {arguments!r} of shell {program}: {error}") from None
     return ShellCommand((program, *words), f"{program} {arguments}")
 
 

@@ -1,4 +1,4 @@
-"""All that one stage of a step needs to be carried out: the values of its templates, and a place for its output."""
+"""The context in which one stage of a step executes: template evaluation, environment and output."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeVar, cast
@@ -23,7 +23,7 @@ _UNTITLED = "run"
 
 
 class StepContext:
-    """`own_env` is the `env` of the step itself, `github` that context as this step alone sees it."""
+    """`step_env` is the `env` of the step itself, and `github` is the step's private copy of the `github` context."""
 
     def __init__(self, job: JobState, scope: StepScope, use: StepUse, stage: Stage) -> None:
         self.job = job
@@ -51,67 +51,69 @@ class StepContext:
         }
 
     def set_env(self, templates: Mapping[str, str]) -> None:
-        """Puts the step's own `env` over what is there; its entries cannot refer to each other."""
+        """Evaluate the step's `env` and overlay it on the inherited one. Its entries cannot refer to each other."""
         self.own_env = self.texts(templates)
         self.env.update(self.own_env)
 
     def functions(self) -> dict[str, Function]:
-        """success(), failure() and so on: among a composite action's steps they look at it, before and after all steps
-        at the job."""
+        """Return the expression functions.
+
+        The status functions refer to the enclosing composite action in the `main` stage, and otherwise to the job.
+        """
         return self.job.functions(self.scope.status if self.stage == "main" else None)
 
     def text(self, template: str | None) -> str:
-        """A template with its expressions evaluated; empty for None. Raises ExpressionError."""
+        """Evaluate a template to a string; None yields "". Raise ExpressionError on failure."""
         return interpolate(template, self.contexts, self.functions()) if template else ""
 
     def texts(self, templates: Mapping[str, str]) -> dict[str, str]:
-        """Evaluates a map of templates."""
+        """Evaluate a mapping of templates."""
         return evaluate_templates(templates, self.contexts, self.functions()) if templates else {}
 
     def value(self, source: str) -> Json:
-        """The value of an expression. Raises ExpressionError."""
+        """Evaluate an expression. Raise ExpressionError on failure."""
         return evaluate_template("${{ " + source + " }}", self.contexts, self.functions())
 
     def json(self, template: str) -> Json:
-        """A template's value: of any type where it is one whole expression. Raises ExpressionError."""
+        """Evaluate a template, preserving the type if it is a single expression. Raise ExpressionError on failure."""
         return evaluate_template(template, self.contexts, self.functions())
 
     async def evaluated(self, read: Callable[[], T]) -> T:
-        """Evaluates `read`, while expressions may use `hashFiles`."""
+        """Call `read` with `hashFiles` available to its expressions."""
         return await self.job.hashes.evaluated(read)
 
     def variables(self) -> dict[str, str]:
-        """The environment of the step's process."""
+        """Return the environment of the step's process."""
         return self.job.variables(self._own_variables(), step_variables(self.github))
 
     def host_variables(self) -> dict[str, str]:
-        """The environment of what runs on this machine whatever the job runs in."""
+        """Return the environment of a process that runs on the host, even if the job has a container."""
         return self.job.host_variables(self._own_variables(), step_variables(self.github))
 
     def container_variables(self) -> dict[str, str]:
-        """The variables of a separate container: nothing of this machine."""
+        """Return the variables for an action's container, without any host variables."""
         return self.job.container_variables(self._own_variables(), step_variables(self.github))
 
     def _own_variables(self) -> dict[str, str]:
         return {name: str(value) for name, value in self.env.items()}
 
     async def begin(self, lines: Iterable[str] = ()) -> None:
-        """Opens the step's group in the log, with the lines that say what is about to run, and closes it."""
+        """Write the step's log group, containing `lines` that describe what is about to run."""
         self.is_begun = True
-        turns = Turns()
+        yielder = Turns()
         for line in (f"##[group]{self.title}", *lines, "##[endgroup]"):
             self.job.write(line)
-            await turns.share()
+            await yielder.share()
 
 
 def listed(title: str, values: Mapping[str, object]) -> list[str]:
-    """The lines that show names with their values, those that are empty left out."""
+    """Return the log lines for a titled list of names and values, omitting empty values."""
     shown = [f"  {name}: {value}" for name, value in values.items() if value != ""]
     return [f"{title}:", *shown] if shown else []
 
 
 def written_title(use: StepUse, stage: Stage) -> str:
-    """The title of a step in the log, as the file has it: its name, else `Run ` and the first line of its command.
+    """Return a step's unevaluated title: its name, or `Run ` and the first line of its command.
 
     Source: actions/runner, src/Runner.Worker/ActionRunner.cs (GenerateDisplayName).
     """
@@ -119,16 +121,16 @@ def written_title(use: StepUse, stage: Stage) -> str:
 
 
 def evaluated_title(step: StepContext) -> str:
-    """The title with its expressions evaluated, as far as that is possible now."""
-    before, template = _parts(step.use.step)
+    """Return the title with its expressions evaluated, or the raw title if they cannot be evaluated yet."""
+    prefix, template = _parts(step.use.step)
     try:
-        return _titled(step.stage, before, step.text(template))
+        return _titled(step.stage, prefix, step.text(template))
     except ExpressionError:
-        return _titled(step.stage, before, template)
+        return _titled(step.stage, prefix, template)
 
 
 def _parts(step: Step) -> tuple[str, str]:
-    """The first words of a title, and the template for the rest."""
+    """Return the fixed prefix of a title and the template for the remainder."""
     if step.name:
         return "", step.name
     if step.wait is not None:
@@ -138,7 +140,7 @@ def _parts(step: Step) -> tuple[str, str]:
     return "Run ", step.run if step.run is not None else step.uses or ""
 
 
-def _titled(stage: Stage, before: str, text: str) -> str:
+def _titled(stage: Stage, prefix: str, text: str) -> str:
     line = next(iter(text.strip().splitlines()), "")
-    title = before + line if line else _UNTITLED
+    title = prefix + line if line else _UNTITLED
     return title if stage == "main" else f"{stage.capitalize()} {title}"

@@ -1,4 +1,4 @@
-"""Runs the process of a step, and takes what it says by commands and through files.
+"""Runs a step's process and collects its workflow commands and environment files.
 
 Source: actions/runner, src/Runner.Worker/FileCommandManager.cs.
 """
@@ -30,7 +30,7 @@ Run = Callable[[JobCommand, Listener], Awaitable[Exit]]
 
 
 def open_files(step: StepContext) -> EnvironmentFiles:
-    """The step's own environment files, which its `github` context then names. Raises JobStepFailed."""
+    """Create the step's environment files and add them to its `github` context. Raise JobStepFailed on failure."""
     try:
         files = EnvironmentFiles(step.job.exchange, step.job.next_number())
     except UnexpectedFile as error:
@@ -40,11 +40,16 @@ def open_files(step: StepContext) -> EnvironmentFiles:
 
 
 async def run_process(
-    step: StepContext, files: EnvironmentFiles, command: JobCommand, tell: Callable[[str], None], run: Run | None = None
+    step: StepContext,
+    files: EnvironmentFiles,
+    command: JobCommand,
+    report_exit: Callable[[str], None],
+    run: Run | None = None,
 ) -> None:
-    """Runs it to its end; the step's effects grow even if it fails, or is cancelled. Raises JobStepFailed.
+    """Run `command` to completion. Raise JobStepFailed on failure.
 
-    It runs where the steps of the job do, unless `run` says otherwise. An exit code other than 0 is told by `tell`.
+    The step's effects are collected even if it fails or is cancelled. The command runs where the job's steps run,
+    unless `run` is given. A nonzero exit code is reported through `report_exit`.
     """
     job = step.job
     reader = CommandReader(
@@ -54,7 +59,7 @@ async def run_process(
     try:
         exit_ = await (run or job.run)(command, reader.listener())
         if not exit_.ok:
-            tell(f"Process completed with exit code {_code(exit_)}.")
+            report_exit(f"Process completed with exit code {_code(exit_)}.")
     except (CannotStart, LimitExceeded, SupervisorLost) as error:
         raise JobStepFailed(str(error)) from None
     finally:
@@ -67,7 +72,7 @@ async def run_process(
 
 
 def _code(exit_: Exit) -> int | None:
-    """The exit code as shells count: 128 and the number of the signal that ended it."""
+    """Return the exit code as shells report it: 128 plus the signal number for a process that was killed."""
     return exit_.code if exit_.signal is None else 128 + exit_.signal
 
 
@@ -76,8 +81,8 @@ def _describe(exit_: Exit) -> str:
         return f"Process completed with exit code {exit_.code}."
     hint = ""
     if exit_.signal == signal.SIGKILL:
-        hint = " If nothing in the step sent it, the kernel may have run out of memory."
-    return f"Process ended by {exit_}.{hint}"
+        hint = " If the step did not send this signal, the machine may have run out of memory."
+    return f"Process terminated by {exit_}.{hint}"
 
 
 OUTPUTS_MAX: Final = 1_000
@@ -85,7 +90,7 @@ OUTPUTS_MAX: Final = 1_000
 
 @dataclass(slots=True)
 class _Taken:
-    """The contents of the files, and notes on them for the log."""
+    """The parsed contents of the environment files, and the errors to log."""
 
     effects: StepEffects
     errors: list[str] = field(default_factory=list[str])
@@ -94,59 +99,59 @@ class _Taken:
 
 
 async def take_files(files: EnvironmentFiles, effects: StepEffects, output: StepOutput) -> str | None:
-    """Adds what the files hold to `effects`; returns the first reason for which the step fails, which is told.
+    """Apply the environment files to `effects` and log any errors. Return the first error that fails the step.
 
-    They are read in a thread, as they may be long, and to their end even if the step was cancelled.
+    The files may be large, so they are read in a thread. They are read completely even if the step was cancelled.
     """
-    taken = _Taken(effects)
+    results = _Taken(effects)
     with trio.CancelScope(shield=True):
-        await trio.to_thread.run_sync(_take_all, files, taken)
-    output.summary = taken.summary
-    turns = Turns()
-    for error in taken.errors:
+        await trio.to_thread.run_sync(_take_all, files, results)
+    output.summary = results.summary
+    yielder = Turns()
+    for error in results.errors:
         output.error(error)
-        await turns.share()
-    return taken.failure
+        await yielder.share()
+    return results.failure
 
 
-def _take_all(files: EnvironmentFiles, taken: _Taken) -> None:
-    for kind, take in _TAKERS.items():
+def _take_all(files: EnvironmentFiles, results: _Taken) -> None:
+    for kind, read in _TAKERS.items():
         try:
-            take(files, taken)
+            read(files, results)
         except BadFileCommand as error:
-            taken.errors += (f"Unable to process file command '{kind}' successfully.", str(error))
-            taken.failure = taken.failure or f"Unable to process file command '{kind}': {error}"
+            results.errors += (f"Unable to process file command '{kind}' successfully.", str(error))
+            results.failure = results.failure or f"Unable to process file command '{kind}': {error}"
 
 
-def _take_output(files: EnvironmentFiles, taken: _Taken) -> None:
-    outputs = taken.effects.outputs
+def _take_output(files: EnvironmentFiles, results: _Taken) -> None:
+    outputs = results.effects.outputs
     outputs.update(key_values(files.text("output")))
     if len(outputs) > OUTPUTS_MAX:
         outputs.clear()
         raise BadFileCommand(f"more than {OUTPUTS_MAX} outputs")
 
 
-def _take_state(files: EnvironmentFiles, taken: _Taken) -> None:
-    taken.effects.state.update(key_values(files.text("state")))
+def _take_state(files: EnvironmentFiles, results: _Taken) -> None:
+    results.effects.state.update(key_values(files.text("state")))
 
 
-def _take_path(files: EnvironmentFiles, taken: _Taken) -> None:
-    taken.effects.path.extend(paths(files.text("path")))
+def _take_path(files: EnvironmentFiles, results: _Taken) -> None:
+    results.effects.path.extend(paths(files.text("path")))
 
 
-def _take_env(files: EnvironmentFiles, taken: _Taken) -> None:
+def _take_env(files: EnvironmentFiles, results: _Taken) -> None:
     for name, value in key_values(files.text("env")):
         if name.upper() in ENV_BLOCKED:
-            taken.errors.append(f"Can't store {name.upper()} output parameter using '$GITHUB_ENV' command.")
+            results.errors.append(f"Can't store {name.upper()} output parameter using '$GITHUB_ENV' command.")
         else:
-            taken.effects.env[name] = value
+            results.effects.env[name] = value
 
 
-def _take_summary(files: EnvironmentFiles, taken: _Taken) -> None:
+def _take_summary(files: EnvironmentFiles, results: _Taken) -> None:
     try:
-        taken.summary = files.text("step_summary")
+        results.summary = files.text("step_summary")
     except BadFileCommand:
-        taken.errors.append(
+        results.errors.append(
             f"$GITHUB_STEP_SUMMARY upload aborted, supports content up to a size of {SUMMARY_BYTES_MAX // 1024}k, got "
             f"{files.size_bytes('step_summary') // 1024}k. For more information see: https://docs.github.com/actions/"
             "using-workflows/workflow-commands-for-github-actions#adding-a-markdown-summary"
@@ -160,4 +165,4 @@ _TAKERS: Final[dict[str, Callable[[EnvironmentFiles, _Taken], None]]] = {
     "state": _take_state,
     "output": _take_output,
 }
-"""The readers of the files in GitHub's order, which is that of their complaints."""
+"""The file readers in GitHub's order, which determines the order of error messages."""

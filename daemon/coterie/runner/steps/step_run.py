@@ -1,4 +1,4 @@
-"""Runs one stage of one step: whether it is to run, for how long, and what it comes to.
+"""Runs one stage of one step: evaluates its condition, applies its timeout and determines its result.
 
 Source: actions/runner, src/Runner.Worker/StepsRunner.cs and Handlers/CompositeActionHandler.cs.
 """
@@ -26,7 +26,9 @@ MINUTES_MAX: Final = 7 * 24 * 60.0
 
 @dataclass(slots=True)
 class _Ending:
-    """`has_begun` is False of a step whose `env` or `if` cannot be evaluated: `continue-on-error` is not for that."""
+    """`has_started` is False if the step's `env` or `if` cannot be evaluated. `continue-on-error` then has no
+    effect.
+    """
 
     outcome: Status = "cancelled"
     why: str = ""
@@ -34,46 +36,46 @@ class _Ending:
 
 
 async def run_step(job: JobState, scope: StepScope, use: StepUse, stage: Stage) -> None:
-    """Runs one stage of a step, if its condition holds. What goes wrong is told, and counts in `scope` or the job."""
-    began = trio.current_time()
+    """Run one stage of a step if its condition holds. Failures are logged and recorded in `scope` or the job."""
+    started_at = trio.current_time()
     step = StepContext(job, scope, use, stage)
     step.title = written_title(use, stage)
-    ending = _Ending()
+    state = _Ending()
     try:
-        await _decide_and_run(step, ending)
+        await _decide_and_run(step, state)
     except StepStopped as stopped:
-        ending.outcome = "cancelled"
+        state.outcome = "cancelled"
         if not stopped.told:
             step.output.error("The operation was canceled.")
     except (ExpressionError, JobStepFailed) as error:
-        ending.outcome, ending.why = "failure", str(error)
+        state.outcome, state.why = "failure", str(error)
         if not step.is_begun:
             await step.begin()
         if not (isinstance(error, JobStepFailed) and error.told):
             step.output.error(str(error))
     finally:
-        conclusion = _conclude(step, ending)
-        job.tools.on_step(_end_of(step, ending, conclusion, trio.current_time() - began))
+        conclusion = _conclude(step, state)
+        job.tools.on_step(_end_of(step, state, conclusion, trio.current_time() - started_at))
 
 
-def _end_of(step: StepContext, ending: _Ending, conclusion: Status, seconds: float) -> StepEnd:
+def _end_of(step: StepContext, state: _Ending, conclusion: Status, seconds: float) -> StepEnd:
     mask, output = step.job.masker.mask, step.output
     return StepEnd(
         path=(*step.scope.path, step.use.step.id),
         stage=step.stage,
         title=mask(step.title),
-        outcome=ending.outcome,
+        outcome=state.outcome,
         conclusion=conclusion,
         seconds=seconds,
-        reason=mask(ending.why),
-        annotations=tuple(masked(each, mask) for each in output.annotations.kept),
+        reason=mask(state.why),
+        annotations=tuple(masked(annotation, mask) for annotation in output.annotations.kept),
         summary=mask(output.summary),
     )
 
 
-async def _decide_and_run(step: StepContext, ending: _Ending) -> None:
-    given = step.use.step
-    await step.evaluated(lambda: step.set_env(given.env))
+async def _decide_and_run(step: StepContext, state: _Ending) -> None:
+    definition = step.use.step
+    await step.evaluated(lambda: step.set_env(definition.env))
     step.title = evaluated_title(step)
     try:
         decision = await step.evaluated(lambda: _decision(step))
@@ -81,40 +83,40 @@ async def _decide_and_run(step: StepContext, ending: _Ending) -> None:
         step.scope.is_broken = True
         raise
     if not decision.holds:
-        ending.outcome, ending.why = "skipped", decision.why
+        state.outcome, state.why = "skipped", decision.why
         if step.job.progress == "success":
             step.job.write(f"Skipped {step.title}: {decision.why}")
         return
     step.job.tools.report(step.job.masker.mask(step.title), len(step.scope.path))
-    ending.has_begun = True
+    state.has_begun = True
     minutes = await _minutes(step)
     with trio.move_on_after(minutes * 60 if minutes else math.inf) as limit:
         await _perform(step)
-        ending.outcome = "success"
+        state.outcome = "success"
     if limit.cancelled_caught:
-        told = step.use.action is not None and step.use.action.is_composite
-        if told:
-            step.output.error("The action has timed out.")  # as the step says that was under way in it
-        raise JobStepFailed(f"The action '{step.title}' has timed out after {minutes:g} minutes.", told)
+        is_composite = step.use.action is not None and step.use.action.is_composite
+        if is_composite:
+            step.output.error("The action has timed out.")  # the message of the interrupted nested step
+        raise JobStepFailed(f"The action '{step.title}' has timed out after {minutes:g} minutes.", is_composite)
 
 
 def _decision(step: StepContext) -> Decision:
-    functions, given = step.functions(), step.use.step
-    if given.wait is not None or given.cancel is not None:
+    functions, definition = step.functions(), step.use.step
+    if definition.wait is not None or definition.cancel is not None:
         return Decision(True)
     if step.stage == "main":
-        return decide(given.if_, step.contexts, functions)
+        return decide(definition.if_, step.contexts, functions)
     from coterie.runner.actions.action_step import inputs_of
 
     action = step.use.action
-    assert action is not None, "only actions have other stages"
-    # The condition belongs to the action, so `inputs` are its own.
+    assert action is not None, "only actions have pre and post stages"
+    # The condition belongs to the action, so `inputs` refers to the action's inputs.
     inputs: Json = dict(inputs_of(step, action.definition))
     return decide(action.condition(step.stage), {**step.contexts, "inputs": inputs}, functions)
 
 
 async def _perform(step: StepContext) -> None:
-    """Runs what the step is made of. Raises StepStopped if the job is cancelled and the step not wanted any more."""
+    """Execute the step. Raise StepStopped if the job is cancelled and the step's condition no longer holds."""
     use, background = step.use, step.job.background
     if use.step.wait is not None:
         await step.begin()
@@ -127,7 +129,7 @@ async def _perform(step: StepContext) -> None:
     if use.step.uses is not None and use.action is None:
         await step.job.tools.actions.find_late(use, len(step.scope.path))
     if use.action is not None and use.action.is_composite:
-        await _run_action(step, use.action)  # each of its steps is asked by itself
+        await _run_action(step, use.action)  # each nested step handles cancellation itself
         return
     with step.job.stoppable(lambda: _decision(step).holds) as scope:
         if use.action is None:
@@ -139,22 +141,22 @@ async def _perform(step: StepContext) -> None:
 
 
 async def _run_action(step: StepContext, action: FoundAction) -> None:
-    from coterie.runner.actions.action_step import run_action  # jobs of scripts alone need not wait for it
+    from coterie.runner.actions.action_step import run_action  # lazy: script-only jobs do not need it
 
     await run_action(step, action, run_step)
 
 
-def _conclude(step: StepContext, ending: _Ending) -> Status:
-    """Leaves to the others what the step came to: of a background step only when they have waited for it."""
-    conclusion = ending.outcome
-    if conclusion == "failure" and ending.has_begun and _continues(step):
+def _conclude(step: StepContext, state: _Ending) -> Status:
+    """Determine the step's conclusion and publish its results. A background step publishes them when waited for."""
+    conclusion = state.outcome
+    if conclusion == "failure" and state.has_begun and _continues(step):
         conclusion = "success"
-    leave = partial(_leave, step, ending.outcome, conclusion)
+    publish = partial(_leave, step, state.outcome, conclusion)
     if _is_in_background(step):
-        step.use.leave, step.use.conclusion = leave, conclusion
+        step.use.leave, step.use.conclusion = publish, conclusion
         return conclusion
-    leave()
-    scope, reason = step.scope, f"step '{step.title}': {ending.why}"
+    publish()
+    scope, reason = step.scope, f"step '{step.title}': {state.why}"
     if scope.status is None:
         if conclusion == "failure":
             step.job.fail(reason)
@@ -172,7 +174,7 @@ def _leave(step: StepContext, outcome: Status, conclusion: Status) -> None:
 
 
 def _by_name(outputs: Mapping[str, str]) -> dict[str, str]:
-    """Case does not tell names apart: the last value counts, under the name as it was first written."""
+    """Merge output names that differ only in case. The first spelling and the last value win."""
     names: dict[str, str] = {}
     return {names.setdefault(name.lower(), name): value for name, value in outputs.items()}
 
@@ -193,7 +195,7 @@ def _continues(step: StepContext) -> bool:
 
 
 async def _minutes(step: StepContext) -> float:
-    """The step's time limit. One that cannot be understood is pointed out, and none."""
+    """Return the step's timeout in minutes. If it is invalid, report an error and return 0 (no timeout)."""
     try:
         return await step.evaluated(lambda: minutes_of(step, step.use.step.timeout_minutes))
     except (ExpressionError, JobStepFailed) as error:
@@ -202,14 +204,14 @@ async def _minutes(step: StepContext) -> float:
         return 0.0
 
 
-def is_true(step: StepContext, given: bool | Expr) -> bool:
-    """A boolean as given, or what its expression comes to. Raises ExpressionError."""
-    return given if isinstance(given, bool) else step.value(given.source) is True
+def is_true(step: StepContext, source_value: bool | Expr) -> bool:
+    """Evaluate a boolean literal or expression. Raise ExpressionError on failure."""
+    return source_value if isinstance(source_value, bool) else step.value(source_value.source) is True
 
 
-def minutes_of(step: StepContext, given: float | Expr | None, default: float = 0.0) -> float:
-    """A time limit; `default` where there is none, or none above 0. Raises ExpressionError, JobStepFailed."""
-    value = step.value(given.source) if isinstance(given, Expr) else given
+def minutes_of(step: StepContext, timeout: float | Expr | None, default: float = 0.0) -> float:
+    """Evaluate a timeout. Return `default` if it is unset or not positive. Raise ExpressionError or JobStepFailed."""
+    value = step.value(timeout.source) if isinstance(timeout, Expr) else timeout
     if value is None:
         return default
     if isinstance(value, bool) or not isinstance(value, int | float):

@@ -1,4 +1,4 @@
-"""A step where it stands, as one of a job or of a composite action, and the action that it uses."""
+"""Data types for a step within a job or composite action, and for the action that it uses."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ from coterie_protocols.workflow.model import Defaults, Json, Step
 
 @dataclass(frozen=True, slots=True)
 class FoundAction:
-    """The action that `reference` names; `folder` has its files if it was read from a repository."""
+    """The action that `reference` names. `directory` holds its files if it was read from a repository."""
 
     reference: ActionReference
     definition: ActionFile | BuiltInAction
@@ -23,32 +23,30 @@ class FoundAction:
 
     @property
     def is_composite(self) -> bool:
-        """Is it made of steps?"""
         return isinstance(self.definition, ActionFile) and isinstance(self.definition.runs, Composite)
 
     @property
     def is_docker(self) -> bool:
-        """Does it run in a container?"""
         return isinstance(self.definition, ActionFile) and isinstance(self.definition.runs, Docker)
 
     @property
     def has_pre(self) -> bool:
-        """Does it have something of its own to run before all steps? The steps of a composite one may too."""
+        """Whether the action itself has a `pre` stage. The nested steps of a composite action are not considered."""
         runs = self.definition.runs if isinstance(self.definition, ActionFile) else None
         return runs is not None and not isinstance(runs, Composite) and runs.pre is not None
 
     @property
     def has_post(self) -> bool:
-        """Does it have something of its own to run after all steps?"""
+        """Whether the action itself has a `post` stage."""
         if isinstance(self.definition, BuiltInAction):
             return self.definition.post is not None
         runs = self.definition.runs
         return not isinstance(runs, Composite) and runs.post is not None
 
     def condition(self, stage: str) -> str:
-        """The condition of its `pre` or `post`."""
+        """Return the condition of the action's `pre` or `post` stage."""
         if isinstance(self.definition, BuiltInAction):
-            return "success()"  # they keep what a job has fetched, as long as it went well
+            return "success()"  # their post stages only save caches
         runs = self.definition.runs
         if isinstance(runs, Composite):
             return "always()"
@@ -56,11 +54,11 @@ class FoundAction:
 
 
 Stage = Literal["pre", "main", "post"]
-"""Before all steps, in its turn, and after all steps."""
+"""`pre` runs before all steps, `main` at the step's position, and `post` after all steps."""
 
 
 class JobStepFailed(Exception):
-    """The step cannot go on; the text is the error for the log. It is `told` where the log has it already."""
+    """A step failed. The message is written to the log unless `already_logged` is true."""
 
     def __init__(self, message: str, told: bool = False) -> None:
         super().__init__(message)
@@ -68,7 +66,7 @@ class JobStepFailed(Exception):
 
 
 class StepStopped(Exception):
-    """The job was cancelled, and the step was not wanted any more. It is `told` where the log has it already."""
+    """A step was interrupted because its job was cancelled. This is logged unless `already_logged` is true."""
 
     def __init__(self, told: bool = False) -> None:
         super().__init__()
@@ -77,7 +75,7 @@ class StepStopped(Exception):
 
 @dataclass(slots=True)
 class StepEffects:
-    """The changes that a step makes for the steps after it, and for its own `post`."""
+    """The changes that a step makes for later steps and for its own `post` stage."""
 
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     env: dict[str, str] = field(default_factory=dict[str, str])
@@ -87,11 +85,11 @@ class StepEffects:
 
 @dataclass(slots=True)
 class StepScope:
-    """The values that the steps of a job share, or those of one use of a composite action.
+    """The values that the steps of a job, or of one invocation of a composite action, share.
 
-    `caller_env` is the `env` of the steps that lead here: inside an action it wins over what the job has. `status` is
-    that of the composite action; None among a job's own steps, which look at the job's. `is_broken` once an `if` could
-    not be evaluated. `path` has the ids of the steps that lead here.
+    `caller_env` is the `env` of the enclosing steps, which overrides the job's inside an action. `status` is the
+    composite action's status, or None for top-level steps, which use the job's. `is_broken` is set when an `if` cannot
+    be evaluated. `path` holds the IDs of the enclosing steps.
     """
 
     github: Mapping[str, Json]
@@ -107,14 +105,14 @@ class StepScope:
 
 @dataclass(slots=True)
 class StepUse:
-    """One step, from its action's `pre` to its `post`.
+    """The state of one step across the `pre`, `main` and `post` stages of its action.
 
-    `state` passes between these. A composite action has `inner` steps, and once it has begun a scope for them.
-    `missing` says why its action cannot be had, which matters only if the step is run. `image` is that of an action in
-    a container, once it is there.
-    `post_due` is set once the action has begun: what never began needs no cleaning up.
+    `state` is passed between the stages. A composite action has `inner` steps and, once started, a scope for them.
+    `missing` explains why the action is unavailable, which matters only if the step runs. `image` is the image of a
+    Docker action, once it has been pulled or built. `post_due` is set when the action starts, because an action that
+    never started needs no cleanup.
 
-    Of a background step, `leave` lets the others see what it came to, and `conclusion` says how it ended.
+    For a background step, `publish_results` makes its results visible to other steps, and `conclusion` is its status.
     """
 
     step: Step
@@ -130,17 +128,17 @@ class StepUse:
 
     @property
     def is_docker(self) -> bool:
-        """Does the action, or one that it uses, run in a container, as far as that is known?"""
+        """Whether the action or a nested action is known to run in a container."""
         return (self.action is not None and self.action.is_docker) or any(use.is_docker for use in self.inner)
 
     @property
     def has_pre(self) -> bool:
-        """Is there something to run before all steps?"""
+        """Whether the action or a nested action has a `pre` stage."""
         return self.action is not None and (self.action.has_pre or any(use.has_pre for use in self.inner))
 
     @property
     def has_post(self) -> bool:
-        """Is there something to run after all steps, as things stand?"""
+        """Whether the action has started and it or a nested action has a `post` stage."""
         if self.action is None or not self.post_due:
             return False
         return self.action.has_post or any(use.has_post for use in self.inner)
