@@ -1,9 +1,9 @@
-"""The names that Python programs import from `coterie`, such as `WorkflowEngine`, `task`, `workflow` and `Client`.
+"""The public Python API, including `WorkflowEngine`, `task`, `workflow` and `Client`.
 
-Each module loads on first use. docs/python.md has examples.
+Modules are imported on first use. See docs/python.md for examples.
 """
 
-TYPE_CHECKING = False  # as checkers understand it; typing itself would be most of what this module costs
+TYPE_CHECKING = False  # type checkers treat this as true; importing typing would dominate the import time
 
 if TYPE_CHECKING:
     from coterie.client.client import Client
@@ -94,7 +94,7 @@ _MODULE_OF = {name: module for module, names in _NAMES.items() for name in names
 
 
 def load_name(package: str, module_of: dict[str, str], name: str) -> object:
-    """A public name of a package, imported now and kept there."""
+    """Import a public name and cache it as an attribute of `package`."""
     import sys
     from importlib import import_module
 
@@ -106,13 +106,12 @@ def load_name(package: str, module_of: dict[str, str], name: str) -> object:
     return value
 
 
-if not TYPE_CHECKING:  # checkers and editors know the names from above, and would take any other for one of them
+if not TYPE_CHECKING:  # hidden from type checkers, which would otherwise accept any attribute name
 
     def __getattr__(name: str) -> object:
-        """The public name."""
         return load_name(__name__, _MODULE_OF, name)
 
 
 def __dir__() -> list[str]:
-    """Lists the names that completion offers."""
+    """List the lazily imported names too, for tab completion."""
     return sorted({*globals(), *__all__})

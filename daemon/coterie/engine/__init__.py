@@ -1,4 +1,5 @@
-"""Runs graphs of steps on this machine: durable, limited, explained. `engine.WorkflowEngine` is its face.
+"""Durable execution of step graphs on the local machine. The entry point is `engine.WorkflowEngine`.
 
-It works in any program, and knows neither the daemon nor its settings. docs/architecture.md lists its parts.
+The engine can be embedded in any program and does not depend on the daemon or its settings. See docs/architecture.md
+for its components.
 """

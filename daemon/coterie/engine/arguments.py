@@ -1,4 +1,4 @@
-"""Goes through what a workflow function passes: copies its containers, and keeps its texts from being templates."""
+"""Copying and template escaping of the arguments that a workflow function passes to its tasks."""
 
 from collections.abc import Callable, Iterator, MappingView
 from typing import Any, Final
@@ -11,42 +11,43 @@ _LAZY: Final = (Iterator, MappingView)
 _OPEN: Final = "${{"
 
 
-def mapped(value: Any, change: Callable[[Any], Any]) -> Any:
-    """A copy of `value` with every leaf changed: the workflow function may go on to fill its list anew.
+def mapped(value: Any, transform: Callable[[Any], Any]) -> Any:
+    """Return a copy of `value` with `transform` applied to every leaf.
 
-    Generators, `zip` and the like become lists, since the tasks that they call make steps only now. Subclasses of
-    containers are leaves. Raises ConfigurationFailure for an iterator without an end.
+    Copying protects against later mutation by the workflow function. Lazy iterators such as generators and `zip` become
+    lists, because tasks called inside them record their steps only when iterated. Container subclasses are treated as
+    leaves. Raise ConfigurationFailure for an unbounded iterator.
     """
     kind: type[Any] = type(value)
     if kind is dict:
-        return {mapped(key, change): mapped(each, change) for key, each in value.items()}
+        return {mapped(key, transform): mapped(item, transform) for key, item in value.items()}
     if kind in CONTAINERS:
-        return kind([mapped(each, change) for each in value])
+        return kind([mapped(item, transform) for item in value])
     if _is_lazy(kind):
-        return mapped(listed(value), change)
-    return change(value)
+        return mapped(listed(value), transform)
+    return transform(value)
 
 
 def _is_lazy(kind: type) -> bool:
-    """Is it one of Python's own iterators, or a view of a dict? Files and cursors are for the task to use."""
+    """Return whether `kind` is a built-in iterator or dict view. Files and cursors are left for the task to consume."""
     return kind.__module__ in ("builtins", "itertools") and issubclass(kind, _LAZY)
 
 
 def is_named_tuple(value: object) -> bool:
-    """Was its class made by `namedtuple` or `NamedTuple`?"""
+    """Return whether the value's class was created by `namedtuple` or `NamedTuple`."""
     return isinstance(value, tuple) and hasattr(value, "_make")
 
 
 class Template(str):
-    """A text that is meant as a template, among others that are not."""
+    """A string that is an intentional template and must not be escaped."""
 
 
 def escaped(document: Json) -> Json:
-    """The document with templates that give its texts as they are. Keys are no templates anyway."""
+    """Escape the strings in `document` so that they render literally. Keys are never rendered and stay unchanged."""
     if isinstance(document, Template):
         return str(document)
     if isinstance(document, str):
         return document.replace(_OPEN, f"{_OPEN} '{_OPEN}' }}}}")
     if isinstance(document, dict):
-        return {key: escaped(each) for key, each in document.items()}
-    return [escaped(each) for each in document] if isinstance(document, list) else document
+        return {key: escaped(item) for key, item in document.items()}
+    return [escaped(item) for item in document] if isinstance(document, list) else document

@@ -1,4 +1,4 @@
-"""The execution as a running step sees it: `current_context()` in Python, COTERIE_* variables in a shell."""
+"""The context of a running step: `current_context()` in Python, COTERIE_* variables in a shell."""
 
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
@@ -10,43 +10,46 @@ from coterie.engine.model import Json, StepState
 
 
 class RunReader(Protocol):
-    """Answers for one execution, as of now. Raises KeyError for a step that it does not have."""
+    """Read access to the current state of an execution. Methods raise KeyError for an unknown step."""
 
     def needs(self, step: str) -> tuple[str, ...]:
-        """The ids of the steps that it needs."""
+        """Return the IDs of the step's dependencies."""
         ...
 
     def state(self, step: str) -> StepState:
-        """The state of a step."""
+        """Return the state of a step."""
         ...
 
     def result(self, step: str) -> Json:
-        """The result of a step; None while it has not completed."""
+        """Return the result of a step, or None if it has not completed."""
         ...
 
     def parallel_results(self, step: str) -> list[Json]:
-        """The results of a map step's children so far, None for those that have not completed."""
+        """Return the results of a map step's children, with None for those that have not completed."""
         ...
 
     def errors(self, step: str | None) -> list[Mapping[str, Json]]:
-        """Every failed attempt so far: step, attempt, class, message, at_ms."""
+        """Return the failed attempts so far, each with step, attempt, class, message and at_ms."""
         ...
 
     def plan(self) -> Mapping[str, Json]:
-        """The plan of the execution (ExecutionPlan.to_json)."""
+        """Return the execution plan in the format of `ExecutionPlan.to_json`."""
         ...
 
 
-def _alone(_: str) -> None:
-    """Does nothing, where nobody listens."""
+def _alone(_: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class ExecutionContext:
-    """The context of an attempt of a step. `retry_count` counts the failed attempts before this one.
+    """The context of one attempt of a step, as returned by `current_context()`.
 
-    `source_dir` is the submitted source tree, `work_dir` a folder of the execution's own; None where there is none.
-    `item` and `index` are set in children of a map step.
+    `workflow_id`, `execution_id` and `step_id` identify the step, and `submitter` is who started the execution.
+    `attempt` is the number of this attempt and `retry_count` the number of failed attempts before it. `idempotency_key`
+    is the same for every attempt. `inputs` and `variables` are those of the execution.
+
+    `source_dir` is the submitted source tree and `work_dir` is the execution's working directory; either may be None.
+    `item` and `index` are set only in the children of a map step.
     """
 
     workflow_id: str
@@ -66,38 +69,38 @@ class ExecutionContext:
     progress: Callable[[str], None] = field(default=_alone, compare=False, repr=False)
 
     def heartbeat(self, text: str = "") -> None:
-        """A sign of life of a long step (`heartbeat_timeout`), which may say how far it got. From any thread."""
+        """Send a heartbeat, optionally with a progress message. Resets `heartbeat_timeout`. Thread-safe."""
         self.progress(text)
 
     def dependencies(self, step: str | None = None) -> tuple[str, ...]:
-        """The ids of the steps that `step` (default: this one) needs."""
+        """Return the IDs of the dependencies of `step`, which defaults to the current step."""
         return self.run.needs(step or self.step_id)
 
     def is_ready(self, step: str) -> bool:
-        """Have all needs of that step ended?"""
+        """Return whether all dependencies of `step` have finished."""
         return all(
             self.run.state(need) in ("completed", "failed", "skipped", "cancelled") for need in self.run.needs(step)
         )
 
     def step_data(self, step: str) -> Json:
-        """The result of that step; None while it has not completed."""
+        """Return the result of `step`, or None if it has not completed."""
         return self.run.result(step)
 
     def parallel_results(self, step: str) -> list[Json]:
-        """The results of a map step's children so far."""
+        """Return the results of a map step's children, with None for those that have not completed."""
         return self.run.parallel_results(step)
 
     def error_history(self, step: str | None = None) -> list[Mapping[str, Json]]:
-        """Every failed attempt of the execution, or of one step."""
+        """Return the failed attempts of `step`, or of the whole execution by default."""
         return self.run.errors(step)
 
     @property
     def plan(self) -> Mapping[str, Json]:
-        """The plan of the execution."""
+        """The execution plan, in the format of `ExecutionPlan.to_json`."""
         return self.run.plan()
 
     def environment(self) -> dict[str, str]:
-        """The variables that a shell step gets."""
+        """Return the environment variables passed to a shell step."""
         values = {
             "COTERIE_WORKFLOW_ID": self.workflow_id,
             "COTERIE_EXECUTION_ID": self.execution_id,
@@ -111,7 +114,7 @@ class ExecutionContext:
 
 
 def heartbeat(text: str = "") -> None:
-    """A sign of life of the step that calls, see `ExecutionContext.heartbeat`; does nothing outside of a step."""
+    """Send a heartbeat for the calling step (see `ExecutionContext.heartbeat`). Do nothing outside a step."""
     context = CONTEXT.get(None)
     if context is not None:
         context.heartbeat(text)
@@ -121,5 +124,5 @@ CONTEXT: Final[ContextVar[ExecutionContext]] = ContextVar("coterie_execution_con
 
 
 def current_context() -> ExecutionContext:
-    """The context of the step that calls. Raises LookupError outside of a step."""
+    """Return the context of the calling step. Raise LookupError outside a step."""
     return CONTEXT.get()

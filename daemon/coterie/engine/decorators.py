@@ -1,16 +1,16 @@
-"""The short form: functions with `@task`, hung together by calling them in a function with `@workflow`.
+"""The decorator API: define steps with `@task` and connect them by calling them in a `@workflow` function.
 
     @task(max_retries=3)
     def fetch(url: str) -> str: ...
 
     @workflow
     def etl(url: str):
-        return summarise(fetch(url))
+        return summarize(fetch(url))
 
-    etl("https://example.org")        # executes it, returns what summarise returned
+    etl("https://example.org")        # runs the workflow and returns the result of summarize
 
-Inside a workflow function a call of a task records a step and returns a `Handle` for its result; nothing runs. So the
-whole plan is known before the first step starts, and `etl.plan(...)` shows it.
+Inside a workflow function, calling a task only records a step and returns a `Handle` for its result. The whole plan
+is therefore known before the first step starts, and `etl.plan(...)` shows it.
 """
 
 from collections.abc import Callable, Mapping
@@ -40,7 +40,12 @@ def task(fn: Callable[P, R], /) -> TaskFunction[P, R]: ...
 @overload
 def task(*, name: str = "", **options: "Unpack[TaskOptionTypes]") -> Callable[[Callable[P, R]], TaskFunction[P, R]]: ...
 def task(fn: Callable[P, R] | None = None, /, *, name: str = "", **options: "Unpack[TaskOptionTypes]") -> Any:
-    """Makes a function a task. The options are those of `TaskOptions`: retries, timeouts, resources, priority."""
+    """Turn a function into a task.
+
+    Inside a `@workflow` function, calling the task records a step; elsewhere it calls the function directly. `name`
+    sets the step ID and defaults to the function's name. `options` are those of `TaskOptions`, such as retries,
+    timeouts, resources and priority.
+    """
     check_options(options)
 
     def decorate(function: Any) -> Any:
@@ -58,20 +63,26 @@ def workflow(
     *, id: str = "", name: str = "", max_parallel: int = 0, fail_fast: bool = False, timeout: float | None = None
 ) -> Callable[[Callable[P, R]], WorkflowFunction[P, R]]: ...
 def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "", **words: Any) -> Any:
-    """Makes a function a workflow: what it calls with `@task` becomes its steps. `words` as for `Workflow`."""
+    """Turn a function into a workflow whose steps are the tasks that it calls.
+
+    `id` defaults to the function's name and `name` to the ID. Other keyword arguments are passed to `Workflow`. Raise
+    UserError for an unknown option or an async function.
+    """
 
     unknown = sorted(set(words) - _WORKFLOW_OPTIONS)
     if unknown:
-        raise UserError(f"a workflow has no option {unknown[0]!r}", f"options: {', '.join(sorted(_WORKFLOW_OPTIONS))}")
+        raise UserError(f"unknown workflow option {unknown[0]!r}", f"options: {', '.join(sorted(_WORKFLOW_OPTIONS))}")
 
     def decorate(function: Callable[P, R]) -> WorkflowFunction[P, R]:
         id_ = id or _id("workflow", function, "")
         if not id_:
-            raise UserError(f"{function.__name__!r} has no letters that an id can have", 'write @workflow(id="etl")')
+            raise UserError(
+                f"cannot derive a workflow ID from the name {function.__name__!r}", 'write @workflow(id="etl")'
+            )
         if iscoroutinefunction(function):
             raise UserError(
-                f"the workflow function {function.__name__} is async, and only says what there is to do",
-                "write it with def alone; its tasks may be async",
+                f"workflow function {function.__name__} cannot be async, because it only records steps",
+                "define it with plain `def`; its tasks may be async",
             )
         return WorkflowFunction(function, id_, name or id_, words)
 
@@ -79,30 +90,35 @@ def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "
 
 
 def step(type: str, id: str = "", *, after: Any = (), config: Mapping[str, Any] | None = None, **options: Any) -> Any:
-    """Records a step of another type in a workflow function: `step("shell", config={"run": "make"}, after=[built])`.
+    """Record a step of any type in a workflow function and return its `Handle`.
 
-    Handles in `config` stand for results; `after` is one, or a list of them. Returns its Handle.
+    Example: `step("shell", config={"run": "make"}, after=[built])`.
+
+    Handles in `config` are replaced by their results. `after` is a handle or a list of handles to depend on. Other
+    options are those of `Task`. Raise UserError outside a workflow function.
     """
     unknown = sorted(options.keys() - _STEP_OPTIONS)
     if unknown or not isinstance(config, Mapping | None):
         raise UserError(
-            f"step({type!r}) has no option {unknown[0]!r}" if unknown else f"config is {config!r}, and no dict",
-            "what its type asks for stands in config={...}: `coterie workflow schema` tells it",
+            f"step({type!r}) has no option {unknown[0]!r}" if unknown else f"config must be a dict, got {config!r}",
+            "type-specific fields belong in config={...}; see `coterie workflow schema`",
         )
     builder = RECORDING.get()
     if builder is None:
-        raise UserError("step() is for workflow functions", "call it in a function with @workflow")
+        raise UserError(
+            "step() was called outside a workflow function", "call it in a function decorated with @workflow"
+        )
     needs: dict[str, None] = {}
     builder.with_results(after, needs)
-    filled = as_json(builder.with_templates(dict(config or {}), needs))
+    json_config = as_json(builder.with_templates(dict(config or {}), needs))
     id_ = builder.name(id or type.replace("_", "-"))
-    builder.workflow.add_task(Task(id_, type=type, dependencies=tuple(needs), config=filled, **options))
+    builder.workflow.add_task(Task(id_, type=type, dependencies=tuple(needs), config=json_config, **options))
     return Handle(builder, id_)
 
 
 def _id(decorator: str, function: Any, name: str) -> str:
-    """The id of what is decorated, from its name. Raises UserError for what is no function."""
+    """Derive an ID from the name of the decorated function. Raise UserError if it is not callable."""
     if not callable(function):
         raise UserError(f"@{decorator} takes a function, not {function!r}", f"write @{decorator}(name=...)")
-    inner = getattr(function, "func", function)  # of a functools.partial
+    inner = getattr(function, "func", function)  # unwrap a functools.partial
     return id_of(name or getattr(inner, "__name__", type(inner).__name__).replace("_", "-"))

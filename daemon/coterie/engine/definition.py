@@ -1,4 +1,4 @@
-"""Workflows in Python: `Task` and `Workflow`, the long form. The short one is in decorators.py."""
+"""The explicit Python API for defining workflows: `Task` and `Workflow`. See decorators.py for the decorator API."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -16,11 +16,17 @@ from coterie_protocols.errors import UserError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskOptions:
-    """The options of a task. Times are seconds; None is without limit.
+    """The options of a task. Timeouts are in seconds, and None means no limit.
 
-    `max_retries` counts tries after the first; `retry` says more about them. `timeout` bounds one try, `total_timeout`
-    all of them, `queue_timeout` the wait for room, `heartbeat_timeout` the silence of a long step (see
-    `StepCall.progress` and `heartbeat()`). `resources` and `key` limit what runs beside it (StepSpec).
+    `timeout` limits one attempt and `total_timeout` all attempts together. `queue_timeout` limits the wait for a free
+    slot or resources. `heartbeat_timeout` limits the time between heartbeats (see `heartbeat()` and
+    `StepCall.progress`).
+
+    `max_retries` is the number of attempts after the first; pass `retry` instead for full control. Steps with a lower
+    `priority` start first. `resources` are held while the step runs, and steps that share a `key` run one at a time.
+
+    `merge` decides, from the outcomes of its dependencies, whether the step runs. `continue_on_error` makes a failure
+    count as completed. `compensate` is a function that undoes the step if the execution fails later.
     """
 
     timeout: float | None = None
@@ -37,15 +43,15 @@ class TaskOptions:
     compensate: "str | Callable[..., Any] | None" = None
 
     def retry_config(self) -> RetryConfig:
-        """The two ways of asking for retries as one. Raises UserError for both at once, and for what is neither."""
+        """Return the retry policy from `retry` or `max_retries`. Raise UserError if both are set or one is invalid."""
         if self.retry is not None and self.max_retries is not None:
             raise UserError(
-                "max_retries and retry are both given", "say it in retry alone: RetryConfig(max_attempts=4)"
+                "max_retries and retry cannot both be set", "use only retry, for example RetryConfig(max_attempts=4)"
             )
         if not isinstance(self.retry, RetryConfig | None):
-            raise UserError(f"retry is {self.retry!r}; it must be a RetryConfig", "or write max_retries=3")
+            raise UserError(f"retry must be a RetryConfig, got {self.retry!r}", "for a simple count, use max_retries=3")
         if not isinstance(self.max_retries, int | None):
-            raise UserError(f"max_retries is {self.max_retries!r}; it must be a whole number")
+            raise UserError(f"max_retries must be an integer, got {self.max_retries!r}")
         if self.max_retries is not None:
             return RetryConfig(max_attempts=self.max_retries + 1)
         return self.retry or NO_RETRY
@@ -53,11 +59,16 @@ class TaskOptions:
 
 @dataclass(frozen=True, slots=True)
 class Task(TaskOptions):
-    """One step of a workflow: a function (its registered name, or itself), or a step of another `type` with `config`.
+    """One step of a workflow.
 
-    What `dependencies` returned is passed as arguments: to the parameter of the dependency's name, else in order.
-    `args` and `kwargs`, where given, are passed instead; `Result("fetch")` stands in them for what that step returned.
-    `name` is for people.
+    `function` is a callable or its registered name. For other kinds of step, set `type` and `config` instead.
+
+    The results of `dependencies` are passed to the function: by name if a parameter matches the dependency's ID,
+    otherwise in order. If `args` or `kwargs` is set, those are passed instead, and `Result("fetch")` inside them is
+    replaced by that step's result.
+
+    `name` is a display name. `condition` is an expression; the step is skipped if it is false. See `TaskOptions` for
+    retries, timeouts and resources.
     """
 
     id: str
@@ -71,7 +82,10 @@ class Task(TaskOptions):
     condition: str = field(default="", kw_only=True)
 
     def to_spec(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf = pickled) -> StepSpec:
-        """The step as the engine knows it; `name_of` registers a function and names it, `leaf` is for `as_argument`."""
+        """Convert the task to a StepSpec.
+
+        `name_of` registers a function and returns its name. `leaf` encodes argument values that are not JSON.
+        """
         return StepSpec(
             id=self.id,
             type=self.type,
@@ -112,40 +126,49 @@ class Task(TaskOptions):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """Stands in the arguments of a mapped task for the item, or for the `part` of it that has this index."""
+    """A placeholder for the current item in the arguments of a mapped task, or for the item's element at index
+    `part`.
+    """
 
     part: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Stands in the arguments of a task for what another one returned."""
+    """A placeholder in a task's arguments for the result of the step with ID `step`."""
 
     step: str
 
 
 def as_argument(value: Any, leaf: Leaf = pickled) -> Json:
-    """An argument as the document holds it, at any depth: see `coterie.engine.functions.binding` for the other way.
+    """Encode an argument recursively as JSON. `coterie.engine.functions.binding` does the reverse.
 
-    `leaf` writes what is no container, and that JSON lacks. Raises ConfigurationFailure.
+    `leaf` encodes values that are neither containers nor JSON. Raise ConfigurationFailure if one cannot be encoded.
     """
 
-    def written(each: Any) -> Json:
-        match each:
+    def encode_leaf(leaf_value: Any) -> Json:
+        match leaf_value:
             case Result():
-                return {"$result": each.step}
+                return {"$result": leaf_value.step}
             case Item(None):
                 return {"$item": True}
             case Item(part):
                 return {PART_OF_ITEM: part}
             case _:
-                return leaf(each)
+                return leaf(leaf_value)
 
-    return kept(value, written, reserved="$")
+    return kept(value, encode_leaf, reserved="$")
 
 
 class Workflow:
-    """A workflow that is being built. `max_parallel` 0 leaves it to the engine's limit."""
+    """A workflow under construction. Add steps with `add_task`, then run it with a `WorkflowEngine`.
+
+    `name` is a display name and defaults to `id`. `inputs` declares the values that the submitter passes. `variables`
+    are available to templates as `vars`, and `outputs` maps output names to templates.
+
+    `max_parallel` limits concurrent steps; with 0 only the engine's limit applies. With `fail_fast`, the first failure
+    cancels the running steps. `timeout` limits the whole execution, in seconds. A lower `priority` runs first.
+    """
 
     def __init__(
         self,
@@ -180,22 +203,22 @@ class Workflow:
 
     @property
     def tasks(self) -> tuple[Task, ...]:
-        """The tasks so far, in the order in which they were added."""
+        """The tasks, in the order in which they were added."""
         return tuple(self._tasks)
 
     def add_task(self, task: Task) -> Task:
-        """Adds a task and returns it. What it depends on may be added later; problems are told when it is planned."""
+        """Add a task and return it. Its dependencies may be added later, because they are validated during planning."""
         self._tasks.append(task)
         self._specs.append(task.to_spec(self._name_of, self.objects.hold))
         return task
 
     def add_step(self, step: StepSpec) -> StepSpec:
-        """Adds a step in the engine's own form."""
+        """Add a step given as a StepSpec and return it."""
         self._specs.append(step)
         return step
 
     def step_of(self, task: Task) -> dict[str, Json]:
-        """A task as a document, for steps that hold another one (map); its function becomes one of the workflow's."""
+        """Return a task as a JSON step for embedding in another step, such as a map, and register its function."""
         from coterie.engine.planning.spec_document import spec_to_json
 
         document = spec_to_json(WorkflowSpec("map", steps=(task.to_spec(self._name_of, self.objects.hold),)))["steps"][
@@ -204,29 +227,29 @@ class Workflow:
         return {key: value for key, value in document.items() if key != "id"}
 
     def add_needs(self, more: Mapping[str, Sequence[str]]) -> None:
-        """Has steps wait for others too, by id."""
+        """Add dependencies to existing steps. `more` maps a step ID to the IDs of its additional dependencies."""
         self._specs = [
             replace(step, needs=tuple(dict.fromkeys((*step.needs, *more[step.id])))) if step.id in more else step
             for step in self._specs
         ]
 
     def spec(self, *, stays_here: bool = False) -> WorkflowSpec:
-        """The workflow as the engine knows it.
+        """Return the workflow as a WorkflowSpec.
 
-        Where it `stays_here`, in this process, objects among the arguments are passed as they are; else they are
-        pickled. Raises UserError for those that cannot be.
+        With `stays_here`, the spec is valid only in this process and argument objects are passed by reference.
+        Otherwise they are pickled; raise UserError if that fails.
         """
         steps = self._specs if stays_here or not self.objects else map(_portable, self._specs)
         return replace(self._head, steps=tuple(steps))
 
     def _name_of(self, function: Callable[..., Any]) -> str:
-        """Its import path; a second function of that path (lambdas, functions made in a loop) gets a number."""
+        """Register a function under its import path, numbered if the path is taken (as with lambdas and closures)."""
         path = f"{module_of(function)}:{getattr(function, '__qualname__', type(function).__qualname__)}"
         name, count = path, 1
         while self.functions.setdefault(name, function) != function:
             count += 1
             name = f"{path}#{count}"
-        if function.__module__ == "__main__":  # as earlier releases named it, for what they began
+        if function.__module__ == "__main__":  # the name used by earlier releases, so that their executions can resume
             self.functions.setdefault(f"__main__{name[name.index(':') :]}", function)
         return name
 
@@ -235,11 +258,13 @@ def _portable(step: StepSpec) -> StepSpec:
     try:
         return replace(step, config=portable(dict(step.config)))
     except ConfigurationFailure as error:
-        raise UserError(f"an argument of the step '{step.id}': {error}", "make it in the task that uses it") from None
+        raise UserError(
+            f"invalid argument for step '{step.id}': {error}", "create the object inside the task that uses it"
+        ) from None
 
 
 class TaskOptionTypes(TypedDict, total=False):
-    """Keyword arguments of `@task` and `TaskFunction.options`, typed; `TaskOptions` tells what they mean."""
+    """The types of the keyword arguments of `@task` and `TaskFunction.options`. See `TaskOptions` for their meaning."""
 
     timeout: float | None
     total_timeout: float | None

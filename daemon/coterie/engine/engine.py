@@ -1,4 +1,4 @@
-"""The engine: registers functions and workflows, executes them, and takes them up again after a crash."""
+"""The workflow engine: registers functions and workflows, executes them, and resumes them after a crash."""
 
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -34,20 +34,22 @@ from coterie_protocols.errors import UserError
 
 Durability = Literal["strict", "relaxed", "none"]
 Key = str | int | UUID | date
-"""A name of an execution for good, as text: `key=order.id`, `key=date.today()`."""
+"""The idempotency key of an execution, stored as a string. Examples: `key=order.id`, `key=date.today()`."""
 
 
 class WorkflowEngine:
-    """Executes workflows in this process.
+    """An engine that executes workflows in the current process, under asyncio or trio.
 
-    With a `store` (a file) every step that has ended stays ended, whatever happens to this process: `resume` goes on,
-    and `execute_workflow` with the same `key` too. Without one nothing is kept. At most `max_concurrent_tasks` steps
-    run at a time, over all executions; sync functions run in `max_threads` threads. `resources` is what steps may take
-    together, for instance {"cpu": 4, "memory": 8e9}. More than `queue_max` executions that have not ended are refused
-    (QueueFull).
+    `store` is the path of a journal file. With a store, finished steps survive a crash, and the execution can be
+    continued with `resume` or by calling `execute_workflow` with the same `key`. Without one, nothing is persisted.
+    `durability` controls how the journal is synced to disk.
 
-    Used by `async with`, the engine keeps its workers between executions; else it opens them for each. Works under
-    asyncio and trio.
+    At most `max_concurrent_tasks` steps run at once across all executions, and synchronous functions run on up to
+    `max_threads` threads. `resources` is the capacity that steps share, for example {"cpu": 4, "memory": 8e9}.
+    Submissions beyond `queue_max` unfinished executions raise QueueFull. `env` is the environment of steps and defaults
+    to `os.environ`. If `settings` is given, it replaces these five arguments.
+
+    Use the engine with `async with` to reuse its workers across executions. Otherwise each execution starts its own.
     """
 
     def __init__(
@@ -92,13 +94,13 @@ class WorkflowEngine:
 
     @property
     def classifier(self) -> Classifier:
-        """Sorts errors into classes; `classifier.add(SomeError, "temporary")` teaches it yours."""
+        """The error classifier. Add rules with, for example, `classifier.add(SomeError, "temporary")`."""
         return self.core.classifier
 
-    # --- what there is to execute ---
+    # --- registration ---
 
     def register_function(self, name: str, function: Callable[..., Any]) -> None:
-        """Makes a function known, async or sync, under the name by which tasks call it."""
+        """Register a sync or async function under the name that tasks use to refer to it."""
         self.core.functions[name] = self.core.registered[name] = function
 
     def create_workflow(
@@ -113,7 +115,7 @@ class WorkflowEngine:
         fail_fast: bool = False,
         timeout: float | None = None,
     ) -> Workflow:
-        """A new, empty workflow, registered under `id`; add tasks to it before it is executed."""
+        """Create an empty workflow and register it under `id`. See `Workflow` for the arguments."""
         workflow = Workflow(
             id,
             name,
@@ -127,27 +129,29 @@ class WorkflowEngine:
         return self.add_workflow(workflow)
 
     def add_workflow(self, workflow: Workflow) -> Workflow:
-        """Registers a workflow that was built elsewhere, with the functions that it brings."""
+        """Register a workflow and its functions, and return it."""
         if not isinstance(workflow, Workflow):
-            raise UserError(f"{workflow!r} is no Workflow", "one with @workflow makes it: add_workflow(etl.build(...))")
+            raise UserError(
+                f"expected a Workflow, got {workflow!r}", "for a @workflow function, use add_workflow(etl.build(...))"
+            )
         self._builders[workflow.id] = workflow
         self.core.brought[workflow.id] = workflow.functions
         return workflow
 
     def add_spec(self, spec: WorkflowSpec) -> None:
-        """Registers a workflow in the engine's own form, as files are read into."""
+        """Register a workflow given as a WorkflowSpec, such as one read from a file."""
         self.submissions.workflows[spec.id] = spec
 
     def plan(self, workflow_id: str) -> ExecutionPlan:
-        """Plans an execution without starting it. Raises InvalidWorkflow with all problems, NotFound."""
+        """Return the plan of a workflow without running it. Raise NotFound, or InvalidWorkflow listing all problems."""
         return checked_plan(self.spec(workflow_id))
 
     def spec(self, workflow_id: str) -> WorkflowSpec:
-        """A registered workflow in the engine's own form. Raises NotFound, UserError for what is no id."""
+        """Return the spec of a registered workflow. Raise NotFound, or UserError if the ID is not a string."""
         if not isinstance(workflow_id, str):
             raise UserError(
-                f"a workflow is named by its id, and {workflow_id!r} is none",
-                "write workflow.id; one with @workflow is executed by `await etl.execute_on(engine, ...)`",
+                f"expected a workflow ID, got {workflow_id!r}",
+                "pass workflow.id; to run a @workflow function, use `await etl.execute_on(engine, ...)`",
             )
         builder = self._builders.get(workflow_id)
         if builder is not None:
@@ -157,7 +161,7 @@ class WorkflowEngine:
             self.submissions.workflows[workflow_id] = builder.spec(stays_here=stays_here)
         return self.submissions.workflow(workflow_id)
 
-    # --- executing ---
+    # --- execution ---
 
     async def execute_workflow(
         self,
@@ -169,12 +173,13 @@ class WorkflowEngine:
         priority: float | None = None,
         retry: bool = False,
     ) -> WorkflowResult:
-        """Executes a registered workflow to its end.
+        """Run a registered workflow to completion and return its result.
 
-        With a `key` it is executed once: one that was interrupted goes on where it stood, one that has ended is told
-        again. With `retry` too, what had failed or was cancelled is tried again first, as it is now: where the workflow
-        has changed, by a new execution that takes over what had completed and has not changed. Raises InvalidWorkflow,
-        QueueFull, KeyTaken, UserError; what goes wrong in steps is in the result.
+        A `key` makes the call idempotent: an interrupted execution with that key is resumed, and a finished one returns
+        its stored result. With `retry`, its failed and cancelled steps are retried first. If the workflow has changed
+        since, the retry is a new execution that reuses the completed, unchanged steps.
+
+        Raise InvalidWorkflow, QueueFull, KeyTaken or UserError. Step failures are reported in the result, not raised.
         """
         async with self._using():
             planned = self.submissions.plans.make(self.spec(workflow_id))
@@ -201,12 +206,12 @@ class WorkflowEngine:
             return await self.retry_workflow(record.id)
 
     async def execute_built(self, workflow: Workflow, *, key: Key | None = None, retry: bool = False) -> WorkflowResult:
-        """Registers a workflow and executes it, though other threads do the same with others of that id meanwhile."""
+        """Register and run a workflow. Safe even if other threads do so concurrently with the same workflow ID."""
         async with self._using():
             return await self.execute_workflow(self.add_workflow(workflow).id, key=key, retry=retry)
 
     def _warn_of_other_plan(self, record: ExecutionRecord, plan_hash: str) -> None:
-        # Without a store, a plan refers to objects of this process by numbers that are new each time.
+        # Without a store, plans refer to in-process objects by numbers that differ each time, so hashes never match.
         if self.core.durable and record.plan_hash != plan_hash:
             log.warning(
                 "key %r belongs to a different plan of %s, whose result is returned; use a new key for new arguments",
@@ -214,18 +219,18 @@ class WorkflowEngine:
             )
 
     async def perform(self, record: ExecutionRecord) -> WorkflowResult:
-        """Performs an accepted execution to its end, or waits for one that is under way here."""
+        """Run an accepted execution to completion, or wait for it if it is already running in this engine."""
         live = self.submissions.live.get(record.id)
         if live is not None:
             await live.ended.wait()
         elif record.state not in RUN_ENDED:
             async with self.hosting() as host:
                 await self.submissions.run(record, host)
-                return self.result(record.id)  # before others end: without a store only the last keep their objects
+                return self.result(record.id)  # read now: without a store, only recent executions retain their objects
         return self.result(record.id)
 
     async def resume(self) -> list[WorkflowResult]:
-        """Performs all executions that had not ended when this store was last used, together."""
+        """Resume all unfinished executions in the store concurrently and return their results."""
         async with self._using():
             for workflow_id in self._builders:
                 self.spec(workflow_id)
@@ -237,10 +242,12 @@ class WorkflowEngine:
 
     @asynccontextmanager
     async def _using(self) -> AsyncGenerator[None]:
-        """Takes a turn for calls that perform executions. Other threads wait; an engine that is held open refuses."""
+        """Hold the engine's thread lock. Other threads wait, or get an error if the engine is open with `async
+        with`.
+        """
         check_no_import()
         if self._closed:
-            raise UserError("this engine has been closed", "make a new one")
+            raise UserError("this engine is closed", "create a new WorkflowEngine")
         if self._host is not None:
             self._turns.check()
         async with self._turns.turn():
@@ -248,7 +255,7 @@ class WorkflowEngine:
 
     @asynccontextmanager
     async def hosting(self) -> AsyncGenerator[ExecutionHost]:
-        """The open engine's host, or one for this call alone."""
+        """Yield the execution host of the open engine, or a temporary one if the engine is not open."""
         if self._host is not None:
             yield self._host
             return
@@ -258,7 +265,7 @@ class WorkflowEngine:
                 tasks.cancel_scope.cancel()
 
     async def __aenter__(self) -> Self:
-        """Opens what executions share. Once: an engine whose store was closed is opened no more."""
+        """Open the resources that executions share. A closed engine cannot be reopened."""
         await self._open.enter_async_context(self._using())
         self._host = await self._open.enter_async_context(self.hosting())
         return self
@@ -266,7 +273,7 @@ class WorkflowEngine:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        """Ends the workers, and closes the store."""
+        """Stop the workers and close the store."""
         try:
             return await self._open.__aexit__(kind, error, trace)
         finally:
@@ -274,14 +281,14 @@ class WorkflowEngine:
             self.close()
 
     def close(self) -> None:
-        """Closes the store."""
+        """Close the store. The engine cannot be used afterward."""
         self._closed = True
         self.core.journal.close()
 
-    # --- looking, and giving commands ---
+    # --- status and commands ---
 
     def get_workflow_status(self, id_: str) -> WorkflowStatus:
-        """The state of an execution: by its id, or the newest of a workflow. Raises NotFound."""
+        """Return the status of an execution, given its ID or a workflow ID for its latest execution. Raise NotFound."""
         record = self.execution(id_)
         live = self.submissions.live.get(record.id)
         if live is None:
@@ -290,11 +297,14 @@ class WorkflowEngine:
         return status_of(record, cast("Mapping[str, int]", live.machine.counts()), running)
 
     def execution(self, id_: str) -> ExecutionRecord:
-        """The execution of that id or prefix, else the newest of that workflow. Raises NotFound."""
+        """Return the execution with this ID or ID prefix, or else the latest of the workflow with this ID.
+
+        Raise NotFound if there is none.
+        """
         return self.submissions.find(id_)
 
     def result(self, id_: str) -> WorkflowResult:
-        """The result of an execution, or its state while it runs."""
+        """Return the result of an execution, which is partial if it is still running."""
         record = self.core.journal.execution(id_)
         planned = self.submissions.plans.of(record)
         live = self.submissions.live.get(record.id)
@@ -313,27 +323,27 @@ class WorkflowEngine:
         )
 
     async def cancel_workflow(self, id_: str, reason: str = "") -> WorkflowStatus:
-        """Stops what runs and starts nothing more; returns once it has ended."""
+        """Cancel an execution, stopping its running steps, and wait for it to finish."""
         self._turns.check()
         return self.get_workflow_status(await commands.cancel(self.submissions, id_, reason))
 
     async def pause_workflow(self, id_: str) -> WorkflowStatus:
-        """Starts nothing more until it is resumed; what runs goes on."""
+        """Stop starting new steps until `resume_workflow` is called. Running steps continue."""
         self._turns.check()
         return self.get_workflow_status(await commands.pause(self.submissions, id_))
 
     async def resume_workflow(self, id_: str) -> WorkflowStatus:
-        """Goes on with a paused execution."""
+        """Resume a paused execution."""
         self._turns.check()
         return self.get_workflow_status(await commands.unpause(self.submissions, id_))
 
     async def skip_step(self, id_: str, step: str, reason: str = "") -> WorkflowStatus:
-        """Has a step count as done without a result; one that runs is stopped."""
+        """Mark a step as done without a result, stopping it if it is running."""
         self._turns.check()
         return self.get_workflow_status(await commands.skip(self.submissions, id_, step, reason))
 
     async def retry_workflow(self, id_: str, step: str | None = None) -> WorkflowResult:
-        """Tries failed and cancelled steps (or one) again, in the same execution, and goes on to its end."""
+        """Retry `step`, or all failed and cancelled steps, within the same execution and run it to completion."""
         async with self._using():
             record, prepare = await commands.revival(self.submissions, id_, step)
             if prepare is not None:
@@ -342,22 +352,26 @@ class WorkflowEngine:
             return await self.perform(record)
 
     async def rerun_workflow(self, id_: str, *, failed: bool = False, step: str | None = None) -> WorkflowResult:
-        """Executes the same plan again; see `commands.rerun` for what is taken over."""
+        """Run the same plan as a new execution.
+
+        By default every step runs again. With `failed`, completed steps are reused. With `step`, completed steps are
+        reused except for that step and its transitive dependents.
+        """
         async with self._using():
             return await self.perform(commands.rerun(self.submissions, id_, failed=failed, step=step))
 
     async def signal(self, id_: str, name: str, data: Json = None) -> None:
-        """Sends a signal to an execution; a `wait` step takes it, now or later."""
+        """Send a signal to an execution. It is stored until a `wait` step receives it."""
         self._turns.check()
         await commands.signal(self.submissions, id_, name, data)
 
     async def answer(self, id_: str, step: str, value: Json) -> None:
-        """Answers an `input` step. Raises NotAsked, BadAnswer."""
+        """Answer an `input` step. Raise NotWaitingForInput or InvalidAnswer."""
         self._turns.check()
         await commands.answer(self.submissions, id_, step, value)
 
     def explain(self, id_: str, step: str | None = None) -> list[explaining.StepExplanation]:
-        """Why steps wait, were skipped, were tried again, or ended as they did."""
+        """Explain the state of `step`, or of every step that is unfinished, skipped, failed or was retried."""
         return explaining.explain(self.submissions, id_, step)
 
 

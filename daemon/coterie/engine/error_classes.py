@@ -1,4 +1,4 @@
-"""The classes of errors, and the exceptions with which executors and functions name them; and their texts."""
+"""Error classes, the exceptions that let steps declare one, and error formatting."""
 
 import traceback
 from collections.abc import Mapping
@@ -10,9 +10,9 @@ from coterie_protocols.errors import UserError
 ErrorClass = Literal[
     "connection",
     "timeout",
-    "server",  # the other side says that it is its own fault (HTTP 5xx)
+    "server",  # the remote server reported an error (HTTP 5xx)
     "temporary",
-    "lost",  # the engine died while the attempt ran: tried again always, and not counted
+    "lost",  # the engine crashed during the attempt; always retried and not counted
     "validation",
     "authentication",
     "permission",
@@ -22,16 +22,16 @@ ErrorClass = Literal[
 ]
 ERROR_CLASSES: Final[tuple[ErrorClass, ...]] = get_args(ErrorClass)
 
-_CANCELLATIONS: Final = frozenset({"CancelledError", "Cancelled"})  # of asyncio, and of trio
+_CANCELLATIONS: Final = frozenset({"CancelledError", "Cancelled"})  # asyncio and trio
 _BETWEEN: Final = ("coterie.engine", "anyio.", "trio.", "outcome.")
-"""The packages between an engine and the functions that it calls."""
+"""The packages whose frames appear between the engine and user functions in a traceback."""
 
 MESSAGE_CHARACTERS_MAX: Final = 2_000
 DETAIL_CHARACTERS_MAX: Final = 16_000
 RETRY_AFTER_S_MAX: Final = 6 * 3600.0
-"""The longest wait for a server, that of urllib3; one that asks for more is asked again after that."""
+"""The upper limit for Retry-After delays, the same as in urllib3."""
 
-# sysexits.h where programs keep to it; 124 is timeout(1), 126 and 127 are the shell's. Death by a signal is a failure.
+# From sysexits.h, plus 124 from timeout(1) and 126 and 127 from the shell. Death by signal is a plain failure.
 _EXIT_CODES: Final[Mapping[int, ErrorClass]] = {
     64: "configuration",
     65: "validation",
@@ -46,10 +46,11 @@ _EXIT_CODES: Final[Mapping[int, ErrorClass]] = {
 
 
 class StepFailed(Exception):
-    """An attempt failed, and who raises it knows how.
+    """An exception that fails the current attempt with an explicit error class.
 
-    `retry_after_s`: no try before that many seconds have passed. `detail`: what a person wants to read below the
-    message (the end of stderr, an answer's body); None: the traceback; "": nothing.
+    `error_class` determines whether the step is retried. `retry_after_s` is the minimum delay before the next attempt.
+    `detail` is shown below the message, for example the tail of stderr or a response body; None shows the traceback and
+    "" shows nothing.
     """
 
     def __init__(
@@ -66,28 +67,31 @@ class StepFailed(Exception):
 
 
 class TemporaryFailure(StepFailed):
-    """It would probably go well a little later."""
+    """A transient failure that is likely to succeed on retry. Its error class is "temporary"."""
 
     def __init__(self, message: str, retry_after_s: float | None = None, detail: str | None = None) -> None:
         super().__init__(message, "temporary", retry_after_s, detail)
 
 
 class ValidationFailure(StepFailed):
-    """The data is not what it must be; another try would find the same."""
+    """A failure caused by invalid data, which a retry would not fix. Its error class is "validation"."""
 
     def __init__(self, message: str, detail: str | None = None) -> None:
         super().__init__(message, "validation", None, detail)
 
 
 class ConfigurationFailure(StepFailed):
-    """The step cannot work as it is set up; another try would find the same."""
+    """A failure caused by the step's setup, which a retry would not fix. Its error class is "configuration"."""
 
     def __init__(self, message: str, detail: str | None = None) -> None:
         super().__init__(message, "configuration", None, detail)
 
 
 class ExitFailed(StepFailed):
-    """A program ended with `exit_code`: what a shell would say, or less than 0 for the signal that killed it."""
+    """A program exited unsuccessfully.
+
+    `exit_code` determines the error class. It is the status that a shell would report, or the negated signal number.
+    """
 
     def __init__(self, message: str, exit_code: int, detail: str | None = None) -> None:
         super().__init__(message, class_of_exit(exit_code), None, detail)
@@ -95,12 +99,11 @@ class ExitFailed(StepFailed):
 
 
 def as_exception(error: BaseException) -> Exception:
-    """Turns what a step raised into an error like any other.
+    """Convert any BaseException raised by a step to an ordinary Exception.
 
-    Python ends programs by some of it (sys.exit) and stops tasks by some (CancelledError), but a step that raises it of
-    its own accord has failed.
+    SystemExit and CancelledError normally stop a program or task, but a step that raises them itself has simply failed.
     """
-    failed: Exception
+    converted: Exception
     match error:
         case Exception():
             return error
@@ -109,23 +112,23 @@ def as_exception(error: BaseException) -> Exception:
             return ExceptionGroup(error.message, members).with_traceback(error.__traceback__)
         case SystemExit():
             code = error.code if isinstance(error.code, int) else 0 if error.code is None else 1
-            hint = ": have it return instead (click: standalone_mode=False)" if code == 0 else ""
-            failed = ExitFailed(f"the function called sys.exit({error.code!r}){hint}", code)
+            hint = ": return from it instead (click: standalone_mode=False)" if code == 0 else ""
+            converted = ExitFailed(f"the function called sys.exit({error.code!r}){hint}", code)
         case _ if type(error).__name__ in _CANCELLATIONS:
-            failed = StepFailed("something that it waited for was cancelled, though nobody stopped the step")
+            converted = StepFailed("an operation awaited by the step was cancelled, but the step itself was not")
         case _:
-            failed = StepFailed(f"{type(error).__qualname__}: {text_of(error)}")
-    failed.__cause__ = error
-    return failed
+            converted = StepFailed(f"{type(error).__qualname__}: {text_of(error)}")
+    converted.__cause__ = error
+    return converted
 
 
 def class_of_exit(exit_code: int) -> ErrorClass:
-    """Classifies an exit code other than 0 by sysexits.h, timeout(1) and the shell's own codes; else "failure"."""
+    """Return the error class of a nonzero exit code, following sysexits.h, timeout(1) and the shell."""
     return _EXIT_CODES.get(exit_code, "failure")
 
 
 def class_of_status(status: int) -> ErrorClass:
-    """Classifies an HTTP status from 300 on: 408, 425 and 429 are worth another try among the 4xx."""
+    """Return the error class of an HTTP status of 300 or above. Of the 4xx codes, 408, 425 and 429 are temporary."""
     if status >= 500:
         return "server" if status != 501 else "configuration"
     by_number: Mapping[int, ErrorClass] = {
@@ -140,17 +143,17 @@ def class_of_status(status: int) -> ErrorClass:
 
 
 def parse_retry_after(text: str, now_s: float | None) -> float | None:
-    """Seconds that a Retry-After header asks for (RFC 9110, 10.2.3), at most RETRY_AFTER_S_MAX; None if it is garbled.
+    """Parse a Retry-After header (RFC 9110, 10.2.3) into seconds, capped at RETRY_AFTER_S_MAX, or None if invalid.
 
-    `now_s` is Unix time, for headers that hold a date (None: such are not read); one in the past asks for no wait.
+    `now_s` is the Unix time used for HTTP dates, which are ignored if it is None. A date in the past yields 0.
     """
     text = text.strip()
     if text.isascii() and text.isdigit():
-        # Bounded before it is read: a long enough row of digits is refused by int().
+        # Truncate first, because int() rejects very long digit strings.
         return min(float(text[:20]), RETRY_AFTER_S_MAX)
     if now_s is None:
         return None
-    from email.utils import parsedate_to_datetime  # here, for it costs 9 ms of the import
+    from email.utils import parsedate_to_datetime  # deferred: the import takes 9 ms
 
     try:
         at_s = parsedate_to_datetime(text).timestamp()
@@ -160,9 +163,9 @@ def parse_retry_after(text: str, now_s: float | None) -> float | None:
 
 
 def shortened(text: str, characters_max: int) -> str:
-    """The beginning and, three times as long, the end; nothing in it that UTF-8 cannot say."""
+    """Truncate `text` to a head and a tail three times as long, and escape anything that is not valid UTF-8."""
     if len(text) > characters_max:
-        mark = f"\n... {len(text) - characters_max} characters left out ...\n"
+        mark = f"\n... {len(text) - characters_max} characters omitted ...\n"
         head = characters_max // 4
         tail = characters_max - head - len(mark)
         text = text[:head] + mark + text[-tail:]
@@ -170,15 +173,15 @@ def shortened(text: str, characters_max: int) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Its message, whatever its class makes of that."""
+    """Return `str(error)`, or a fallback if its `__str__` raises."""
     try:
         return str(error)
-    except Exception as broken:  # noqa: BLE001 - a user's __str__
-        return f"{type(error).__qualname__} (its text failed: {type(broken).__qualname__})"
+    except Exception as str_error:  # noqa: BLE001 - a user's __str__
+        return f"{type(error).__qualname__} (__str__ raised {type(str_error).__qualname__})"
 
 
 def traceback_of(error: BaseException) -> str:
-    """The traceback as Python prints it; where the engine itself tells why a step failed, that of its cause, if any."""
+    """Format the traceback. For errors raised by the engine itself, format that of the cause, if any."""
     frames = _frames_of_the_user(error.__traceback__)
     if frames is None and isinstance(error, StepFailed | UserError):
         return "" if error.__cause__ is None else traceback_of(error.__cause__)
@@ -186,7 +189,7 @@ def traceback_of(error: BaseException) -> str:
 
 
 def _frames_of_the_user(frames: TracebackType | None) -> TracebackType | None:
-    """The traceback without the engine's own frames at the top."""
+    """Return the traceback without its leading engine and event loop frames."""
     while frames is not None and frames.tb_frame.f_globals.get("__name__", "").startswith(_BETWEEN):
         frames = frames.tb_next
     return frames

@@ -1,4 +1,4 @@
-"""The failures of steps, and which of them are worth another try."""
+"""Classification of step failures, which determines whether they are retried."""
 
 import errno
 import re
@@ -52,9 +52,9 @@ OWN_TYPES: Final = frozenset(
     kind.__name__ for kind in (StepFailed, TemporaryFailure, ValidationFailure, ConfigurationFailure, ExitFailed)
 )
 CAUSES_MAX: Final = 8
-"""The number of `raise ... from` links that are followed, and the depth to which exception groups are searched."""
+"""The maximum depth to which `raise ... from` chains and exception groups are searched."""
 
-# Of several errors at a time the first of these speaks for all: no try helps while one remains that it cannot help.
+# An exception group gets the first of these classes that it contains: a retry is useless if any error is permanent.
 _WORST_FIRST: Final[tuple[ErrorClass, ...]] = (
     "configuration",
     "permission",
@@ -69,8 +69,9 @@ _WORST_FIRST: Final[tuple[ErrorClass, ...]] = (
     "cancelled",
 )
 
-# By full name, along the bases of the exception: none of these is imported just to know its errors. FileNotFoundError,
-# ValueError and the like are not here on purpose: whoever asked for retries gets them unless they are surely of no use.
+# Matched by qualified name against the exception's MRO, so that these libraries need not be imported.
+# FileNotFoundError, ValueError and similar are omitted on purpose: requested retries happen unless they certainly
+# cannot help.
 _TYPES: Final[Mapping[str, ErrorClass]] = {
     "builtins.ConnectionError": "connection",
     "builtins.ImportError": "configuration",
@@ -119,7 +120,7 @@ _ERRNOS: Final[Mapping[int, ErrorClass]] = {
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The failure of one attempt. `type_name` is the exception's, `detail` for people; both texts are bounded."""
+    """A failed attempt. `type_name` is the exception's class name. `message` and `detail` are limited in length."""
 
     error_class: ErrorClass
     message: str
@@ -129,12 +130,14 @@ class Failure:
 
     @property
     def sentence(self) -> str:
-        """Describes the failure to people: a KeyError's message alone says nothing."""
+        """The message, prefixed with the exception type where needed. A bare KeyError message, for example, is
+        unclear.
+        """
         plain = self.type_name in OWN_TYPES or not self.type_name
         return self.message if plain else f"{self.type_name}: {self.message}".removesuffix(": ")
 
     def to_json(self) -> dict[str, Any]:
-        """The failure as notes and the API have it."""
+        """Return the failure in the format used by journal notes and the API."""
         wait = {} if self.retry_after_s is None else {"retry_after_s": self.retry_after_s}
         return {
             "class": self.error_class,
@@ -150,61 +153,63 @@ ErrorRule = ErrorTest | Callable[[BaseException], bool]
 
 
 class Classifier:
-    """Tells the class of an error. Rules that users add are asked in their order, and before what is built in.
+    """Maps exceptions to error classes, which determine whether a step is retried.
 
-    After them: what a StepFailed says of itself; the status of an HTTP answer; the exit code of a program; the type;
-    the errno. An error that none of these knows has the class of its `__cause__` (`raise ... from`: who wrote that
-    meant it; a mere `__context__` is chance), and without one it is a "failure". A group of errors has the class of
-    the worst, where those that no try helps are worst, and being cancelled along with others counts least.
+    Rules from `add` are checked first, in order. The built-in checks follow: the class declared by a StepFailed, the
+    HTTP status, the exit code, the exception type, and the errno.
+
+    An unmatched error gets the class of its explicit `__cause__` (`__context__` is ignored as incidental), or else
+    "failure". An exception group gets the class of its most severe member: permanent errors rank highest and
+    cancellation lowest.
     """
 
     def __init__(self) -> None:
         self._rules: list[tuple[Callable[[BaseException], bool], ErrorClass]] = []
 
     def add(self, rule: ErrorRule, error_class: ErrorClass) -> None:
-        """Puts errors that `rule` fits into that class. Raises UserError for an unknown class.
+        """Assign `error_class` to errors that match `rule`. Raise UserError for an unknown class.
 
-        A rule is a type (or several), an exit code, a regular expression that is searched in message and detail, or a
-        function of the error.
+        A rule is an exception type or tuple of types, an exit code, a regular expression to search for in the message
+        and detail, or a predicate that takes the exception.
         """
         if error_class not in ERROR_CLASSES:
-            raise UserError(f"{error_class!r} is no class of errors", "they are: " + ", ".join(ERROR_CLASSES))
+            raise UserError(f"unknown error class {error_class!r}", "valid classes: " + ", ".join(ERROR_CLASSES))
         self._rules.append((_as_test(rule), error_class))
 
     def classify(self, error: BaseException, now_s: float | None = None) -> Failure:
-        """The failure that `error` stands for. `now_s` is Unix time; without it no date is read (Retry-After)."""
-        complaints: list[str] = []
-        error_class, source = self._find(error, complaints, CAUSES_MAX)
+        """Return the Failure for an exception. `now_s` is the Unix time, needed to interpret Retry-After dates."""
+        rule_errors: list[str] = []
+        error_class, source = self._find(error, rule_errors, CAUSES_MAX)
         retry_after_s = _retry_after_s(source, now_s)
         detail = error.detail if isinstance(error, StepFailed) and error.detail is not None else traceback_of(error)
         return Failure(
             error_class=error_class,
             message=shortened(text_of(error) or type(error).__name__, MESSAGE_CHARACTERS_MAX),
             type_name=type(error).__qualname__,
-            detail=shortened("\n".join([detail, *complaints]), DETAIL_CHARACTERS_MAX),
+            detail=shortened("\n".join([detail, *rule_errors]), DETAIL_CHARACTERS_MAX),
             retry_after_s=retry_after_s,
         )
 
-    def _find(self, error: BaseException, complaints: list[str], depth: int) -> tuple[ErrorClass, BaseException]:
-        """The class, and the error that it comes from (`error`, its cause, a member of it)."""
-        if by_rule := self._by_rule(error, complaints):
+    def _find(self, error: BaseException, rule_errors: list[str], depth: int) -> tuple[ErrorClass, BaseException]:
+        """Return the error class and the exception that determined it: `error`, its cause, or a group member."""
+        if by_rule := self._by_rule(error, rule_errors):
             return by_rule, error
         if depth and (members := _members(error)):
-            found = [self._find(member, complaints, depth - 1) for member in members]
-            return min(found, key=lambda each: _WORST_FIRST.index(each[0]))
+            matches = [self._find(member, rule_errors, depth - 1) for member in members]
+            return min(matches, key=lambda match: _WORST_FIRST.index(match[0]))
         if built_in := _built_in(error):
             return built_in, error
         if error.__cause__ is not None and depth:
-            return self._find(error.__cause__, complaints, depth - 1)
+            return self._find(error.__cause__, rule_errors, depth - 1)
         return "failure", error
 
-    def _by_rule(self, error: BaseException, complaints: list[str]) -> ErrorClass | None:
+    def _by_rule(self, error: BaseException, rule_errors: list[str]) -> ErrorClass | None:
         for test, error_class in self._rules:
             try:
                 if test(error):
                     return error_class
-            except Exception as broken:  # noqa: BLE001 - a user's function; it must not hide the error it was asked about
-                complaints.append(f"A rule for {error_class!r} errors failed itself: {broken!r}")
+            except Exception as rule_error:  # noqa: BLE001 - a failing user rule must not hide the original error
+                rule_errors.append(f"A classifier rule for {error_class!r} errors raised {rule_error!r}")
         return None
 
 
@@ -237,8 +242,8 @@ def _built_in(error: BaseException) -> ErrorClass | None:
     if (exit_code := _exit_code(error)) is not None:
         return class_of_exit(exit_code)
     for base in type(error).__mro__:
-        if found := _TYPES.get(f"{base.__module__}.{base.__qualname__}"):
-            return found
+        if error_class := _TYPES.get(f"{base.__module__}.{base.__qualname__}"):
+            return error_class
     return _ERRNOS.get(error.errno or 0) if isinstance(error, OSError) else None
 
 
@@ -255,28 +260,30 @@ def _of_user_error(error: UserError) -> ErrorClass:
 
 
 def _http_answer(error: BaseException) -> tuple[int, Any] | None:
-    """Status and headers as httpx and requests (`.response`), aiohttp (`.status`) and urllib (`.code`) keep them."""
-    answer = getattr(error, "response", None)
-    if answer is None:  # not `or`: an answer of requests is false when it tells of an error
-        answer = error
-    headers = getattr(answer, "headers", None)
+    """Return the status and headers of an httpx or requests (`.response`), aiohttp (`.status`) or urllib (`.code`)
+    error.
+    """
+    response = getattr(error, "response", None)
+    if response is None:  # not `or`: requests makes error responses falsy
+        response = error
+    headers = getattr(response, "headers", None)
     if headers is None:
         return None
     for name in ("status_code", "status", "code"):
-        status = getattr(answer, name, None)
+        status = getattr(response, name, None)
         if isinstance(status, int) and 300 <= status <= 599:
             return status, headers
     return None
 
 
 def _http_status(error: BaseException) -> int | None:
-    answer = _http_answer(error)
-    return None if answer is None else answer[0]
+    response = _http_answer(error)
+    return None if response is None else response[0]
 
 
 def _exit_code(error: BaseException) -> int | None:
-    """The exit code in ExitFailed and in subprocess.CalledProcessError."""
-    if isinstance(error, UserError):  # its `exit_code` is that of the command line
+    """Return the exit code of an ExitFailed or subprocess.CalledProcessError."""
+    if isinstance(error, UserError):  # its `exit_code` is meant for the CLI
         return None
     code = getattr(error, "exit_code", getattr(error, "returncode", None))
     return code if isinstance(code, int) else None
@@ -284,10 +291,10 @@ def _exit_code(error: BaseException) -> int | None:
 
 def _retry_after_s(error: BaseException, now_s: float | None) -> float | None:
     if isinstance(error, StepFailed):
-        asked = error.retry_after_s
-        return None if asked is None else min(max(asked, 0.0), RETRY_AFTER_S_MAX)
-    answer = _http_answer(error)
-    value = None if answer is None else answer[1].get("Retry-After")
+        delay_s = error.retry_after_s
+        return None if delay_s is None else min(max(delay_s, 0.0), RETRY_AFTER_S_MAX)
+    response = _http_answer(error)
+    value = None if response is None else response[1].get("Retry-After")
     return parse_retry_after(value, now_s) if isinstance(value, str) else None
 
 

@@ -1,7 +1,7 @@
-"""What a call of a task gives while a workflow function is recorded: it stands for the result, which is yet to come.
+"""Placeholders for task results while a workflow function is being recorded.
 
-A program that looks at it would go on with something else than the result, and nobody would notice. So everything that
-looks at it raises, and says what to do instead.
+Code that inspected a placeholder would silently continue with the wrong value, so every such operation raises an error
+that explains the alternative.
 """
 
 import re
@@ -9,25 +9,25 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, Protocol
 
 SHOWN: Final = re.compile(r"<result of ([\w-]+)>")
-"""The `repr` of a handle, and in it its step."""
+"""Matches the `repr` of a handle and captures its step ID."""
 
 
 class Recorder(Protocol):
-    """Records what a workflow function does with results."""
+    """The receiver of operations on handles."""
 
     def needs(self, step: str, others: Sequence[str]) -> None:
-        """More needs of a step that is recorded already."""
+        """Add dependencies to an already recorded step."""
         ...
 
     def part(self, step: str, key: object) -> "Handle":
-        """A step that takes a part of what another one returns."""
+        """Record a step that extracts `key` from the result of `step`."""
         ...
 
 
 class Handle:
-    """Stands for the result of a task. Pass it to other tasks, or a part of it: `fetched["rows"]`.
+    """A placeholder for a task's result. Pass it, or an element such as `fetched["rows"]`, to other tasks.
 
-    `after` orders steps without passing anything.
+    Use `after` to order steps without passing data.
     """
 
     step: str
@@ -37,22 +37,22 @@ class Handle:
         vars(self).update(step=step, _recorder=recorder)
 
     def after(self, *others: "Handle | Sequence[Handle]") -> "Handle":
-        """Has this step wait for others, or lists of them, whose results it does not take."""
+        """Make this step wait for other steps, given as handles or lists of handles, without using their results."""
         for other in others:
             if isinstance(other, list | tuple):
                 self.after(*other)
             elif isinstance(other, Handle):
                 self._recorder.needs(self.step, [other.step])
             else:
-                raise TypeError(f"after() takes what tasks returned, not {other!r}")
+                raise TypeError(f"after() expects task results, not {other!r}")
         return self
 
     def __getitem__(self, key: object) -> "Handle":
-        """The part of the result that has this key or index; a small step takes it."""
+        """Return a handle for one element of the result. This records a small extraction step."""
         return self._recorder.part(self.step, key)
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{self._unknown()}: take its {name!r} in a task that gets it", name=name, obj=self)
+        raise AttributeError(f"{self._unknown()}: pass it to a task and read {name!r} there", name=name, obj=self)
 
     def __repr__(self) -> str:
         return f"<result of {self.step}>"
@@ -61,30 +61,30 @@ class Handle:
         raise TypeError(f"{self._unknown()}: pass it as an argument, or in a list, tuple or dict")
 
     def _unknown(self) -> str:
-        return f"what {self.step} returns is not known yet"
+        return f"the result of {self.step} is not available yet"
 
 
-def _refusal(way_out: str) -> Callable[..., NoReturn]:
-    def refuse(self: Handle, *others: object, **named: object) -> NoReturn:
-        raise TypeError(f"{self._unknown()}: {way_out}")
+def _refusal(hint: str) -> Callable[..., NoReturn]:
+    def reject(self: Handle, *others: object, **named: object) -> NoReturn:
+        raise TypeError(f"{self._unknown()}: {hint}")
 
-    return refuse
+    return reject
 
 
 _WAYS_OUT: Final = {
-    "map a task over it, task.map(...), or take its parts by index, pair[0]": "iter",
+    "iterate with task.map(...), or access elements by index, as in pair[0]": "iter",
     "branch inside a task, or with a conditional step": "bool eq ne lt le gt ge contains",
-    "write the text in a task that gets it": "str format fspath",
-    "compute with it in a task that gets it": (
+    "pass it to a task and format it there": "str format fspath",
+    "pass it to a task and compute with it there": (
         "len int float index neg abs round add radd sub rsub mul rmul truediv rtruediv floordiv rfloordiv "
         "mod rmod pow rpow and rand or ror xor rxor matmul rmatmul array"
     ),
-    "tasks are called without await here, also async ones": "await",
-    "write second.after(first) for their order": "lshift rlshift rshift rrshift",
+    "call tasks without await in a workflow function, even async ones": "await",
+    "use second.after(first) to order steps": "lshift rlshift rshift rrshift",
     "open it in the task that uses it": "enter exit",
-    "change it in a task that gets it, and returns it": "setattr delattr setitem delitem",
+    "pass it to a task that modifies and returns it": "setattr delattr setitem delitem",
 }
-for _way_out, _names in _WAYS_OUT.items():
+for _hint, _names in _WAYS_OUT.items():
     for _name in _names.split():
-        setattr(Handle, f"__{_name}__", _refusal(_way_out))
-Handle.__hash__ = object.__hash__  # type: ignore[method-assign]  # it may still be a key, and stand in sets
+        setattr(Handle, f"__{_name}__", _refusal(_hint))
+Handle.__hash__ = object.__hash__  # type: ignore[method-assign]  # usable in dicts and sets

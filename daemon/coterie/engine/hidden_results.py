@@ -1,7 +1,7 @@
-"""Finds the handles within objects of any class, and makes copies with the results in their place.
+"""Finding and replacing handles nested inside arbitrary objects.
 
-A workflow function may put a handle anywhere: into a dataclass, a model, a closure. No class has to tell what it holds,
-since Python's garbage collector knows that of each.
+A workflow function can put a handle anywhere, such as in a dataclass, a model or a closure. The search uses the garbage
+collector's reference graph, so it needs no support from the class.
 """
 
 import gc
@@ -13,23 +13,25 @@ from typing import Any, Final
 from coterie.engine.handle import Handle
 
 OBJECTS_MAX: Final = 100_000
-"""The search within one object ends with the level that passes so many: the nearest come first."""
+"""The breadth-first search of an object stops after the level at which it exceeds this many objects."""
 
 _NOT_ENTERED: Final = (Handle, type, ModuleType, FrameType, GeneratorType, CoroutineType, AsyncGeneratorType)
-"""These lead to the whole program, with the variables of the workflow function."""
+"""Types that are not searched, because they reference the whole program, including the workflow function's locals."""
 
 
 def handles_in(value: object, seen: set[int] | None = None) -> list[Handle]:
-    """The handles within an object. Objects whose ids are in `seen` are passed over, and the others are added to it."""
+    """Return the handles inside an object. Objects whose IDs are in `seen` are skipped; visited ones are added to
+    it.
+    """
     seen = set() if seen is None else seen
-    found: list[Handle] = []
+    handles: list[Handle] = []
     level, seen_max = [value], len(seen) + OBJECTS_MAX
     while level and len(seen) < seen_max:
-        new = {id(each): each for each in filter(gc.is_tracked, level) if id(each) not in seen}
-        seen.update(new)
-        found += [each for each in new.values() if type(each) is Handle]
-        level = [part for each in new.values() for part in _parts(each)]
-    return found
+        unvisited = {id(obj): obj for obj in filter(gc.is_tracked, level) if id(obj) not in seen}
+        seen.update(unvisited)
+        handles += [obj for obj in unvisited.values() if type(obj) is Handle]
+        level = [part for obj in unvisited.values() for part in _parts(obj)]
+    return handles
 
 
 def _parts(value: Any) -> list[object]:
@@ -39,21 +41,21 @@ def _parts(value: Any) -> list[object]:
 
 
 def filled(value: Any, result_of: Callable[[Handle], Any]) -> Any:
-    """A copy of the object with results for its handles; the object itself if it has none."""
+    """Return a deep copy of the object with handles replaced by results, or the object itself if it has no handles."""
     handles = handles_in(value)
     return deepcopy(value, {id(handle): result_of(handle) for handle in handles}) if handles else value
 
 
 def check_fillable(value: object) -> None:
-    """Raises TypeError where `filled` would fail, or leave a handle: before any step has run for nothing."""
+    """Raise TypeError if `replace_handles` would fail or miss a handle, so that this is caught before any step runs."""
     handles = handles_in(value)
     try:
         if not handles or not handles_in(filled(value, lambda _: None)):
             return
         cause = None
-    except Exception as error:  # noqa: BLE001 - a stranger's __reduce__ may raise anything
+    except Exception as error:  # noqa: BLE001 - a user-defined __reduce__ may raise anything
         cause = error
     raise TypeError(
-        f"a {type(value).__qualname__} holds what {handles[0].step} returns, and cannot be copied: return it "
-        "in a list, tuple or dict, or make the object in a task"
+        f"a {type(value).__qualname__} contains the result of {handles[0].step} and cannot be copied: return the "
+        "result in a list, tuple or dict, or create the object in a task"
     ) from cause

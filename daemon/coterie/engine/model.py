@@ -1,6 +1,7 @@
-"""A workflow of the engine as plain data: steps, the dependencies between them, and the inputs that it asks for.
+"""The data model of an engine workflow: steps, dependencies and inputs.
 
-The Python API and `coterie: 1` files both produce a `WorkflowSpec`; planner, engine, store and API know nothing else.
+The Python API and `coterie: 1` files both produce a `WorkflowSpec`, the only form that the planner, engine, store and
+API use.
 """
 
 import hashlib
@@ -19,21 +20,28 @@ Json = Any
 """A JSON value: None, bool, int, float, str, list or dict."""
 
 StepState = Literal["pending", "ready", "running", "completed", "failed", "skipped", "cancelled"]
-"""pending: needs have not ended, or a try is waited for; ready: waits for room; the last four are final."""
+"""The state of a step. pending: waiting for dependencies or a retry. ready: waiting for admission.
+
+The last four states are final.
+"""
 
 RunState = Literal["pending", "running", "paused", "completed", "failed", "cancelled"]
-"""The state of an execution. pending: accepted, not begun; the last three are final."""
+"""The state of an execution. pending: accepted but not started. The last three states are final."""
 
 STEP_ENDED: Final[frozenset[StepState]] = frozenset({"completed", "failed", "skipped", "cancelled"})
 RUN_ENDED: Final[frozenset[RunState]] = frozenset({"completed", "failed", "cancelled"})
 
 Merge = Literal["none-failed", "all", "any", "first", "ended"]
-"""The condition under which a step with several needs runs; else it is skipped, with the reason told.
+"""The rule that decides, from the outcomes of its dependencies, whether a step runs or is skipped.
 
-none-failed (the default): all have ended, none failed or was cancelled, and at least one completed, so that a join
-after a branch runs when one arm did. all: all completed. any: all have ended and at least one completed. first: as
-soon as one completed. ended: all have ended, whatever they came to. A tolerated failure counts as completed, and so
-does a step that a person skipped.
+none-failed (default): all finished, none failed or was cancelled, and at least one completed. A join after a
+conditional therefore runs if one branch did.
+all: all completed.
+any: all finished and at least one completed.
+first: as soon as one has completed.
+ended: all finished, with any outcome.
+
+Tolerated failures and manually skipped steps count as completed.
 """
 
 PRIORITY_NORMAL: Final = 3.0
@@ -46,17 +54,18 @@ _TYPES: Final[dict[str, tuple[type, ...]]] = {
     "array": (list,),
 }
 SHAPES_MAX: Final = 64
-"""Classes that are kept, one for each set of fields that a document uses."""
+"""The number of cached sparse step classes. There is one per distinct set of fields in a document."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepSpec:
-    """One step. Times are seconds, None is without limit; `config` is checked by the executor of its `type`.
+    """The definition of a step. Times are in seconds, and None means no limit.
 
-    `arms` names conditional steps (also in `needs`) and the arm of each that must have been chosen. `if_` is an
-    expression. `priority`: lower is sooner. `resources`: amounts taken from the engine's while it runs (cpu in cores,
-    memory and disk in bytes, others as the engine names them). Steps with one `key` run one at a time. `tolerated`: its
-    failure counts as completed. `compensate` undoes it when the run fails later. `line` is its place in a file, or 0.
+    `config` is validated by the executor for `type`. `arms` maps conditional steps (which must also be in `needs`) to
+    the branch that each must have chosen. `if_` is a condition expression. A lower `priority` runs first. `resources`
+    are held while the step runs: cpu in cores, memory and disk in bytes, others in the engine's units. Steps that share
+    a `key` run one at a time. With `tolerated`, a failure counts as completed. `compensate` undoes the step if the
+    execution fails later. `line` and `column` are the source position, or 0.
     """
 
     id: str
@@ -83,7 +92,11 @@ class StepSpec:
 
 @dataclass(frozen=True, slots=True)
 class InputSpec:
-    """A value that the submitter gives. `type` is a JSON Schema type; `options`, where any, are all that it may be."""
+    """The declaration of a workflow input.
+
+    `type` is a JSON Schema type. A `required` input must be provided by the submitter; any other falls back to
+    `default`. `description` is help text. If `options` is not empty, the value must be one of them.
+    """
 
     name: str
     type: Literal["string", "number", "integer", "boolean", "object", "array"] = "string"
@@ -95,9 +108,10 @@ class InputSpec:
 
 @dataclass(frozen=True, slots=True)
 class WorkflowSpec:
-    """A workflow. `max_parallel` bounds its running steps (0: the engine's limit alone bounds them).
+    """The definition of a workflow.
 
-    `outputs` maps names to templates. `fail_fast`: the first failure stops what runs. `timeout_s` bounds a whole run.
+    `max_parallel` limits concurrent steps; with 0 only the engine's limit applies. `outputs` maps names to templates.
+    With `fail_fast`, the first failure cancels the running steps. `timeout_s` limits the whole execution.
     """
 
     id: str
@@ -113,55 +127,60 @@ class WorkflowSpec:
 
 
 def plan_hash(document: Mapping[str, Json]) -> str:
-    """The name of a plan: SHA-256, in hex, of the canonical JSON of its document (see spec_document.py)."""
+    """Return the hex SHA-256 of the document's canonical JSON, which identifies a plan (see spec_document.py)."""
     return hashlib.sha256(canonical_json(document)).hexdigest()
 
 
 def canonical_json(value: Json) -> bytes:
-    """Sorted keys, no blanks, UTF-8. Raises TypeError for what is no JSON."""
+    """Serialize to UTF-8 JSON with sorted keys and no whitespace. Raise TypeError if the value is not JSON."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 class BadInputs(UserError):
-    """The inputs do not fit the workflow."""
+    """The inputs do not match the workflow's declarations."""
 
     code = "bad-inputs"
     exit_code = 65
 
 
-def require_json(value: object, what: str) -> None:
-    """Raises BadInputs for a value that a journal could not write. `what` names it."""
+def require_json(value: object, label: str) -> None:
+    """Raise BadInputs if the value cannot be stored as JSON. `label` names it in the message."""
     try:
         json.dumps(value)
     except (TypeError, ValueError, RecursionError) as error:
-        raise BadInputs(f"{what} is no JSON ({error})", "give texts, numbers, lists and dicts") from None
+        raise BadInputs(f"{label} is not valid JSON ({error})", "use only strings, numbers, lists and dicts") from None
 
 
-def checked_inputs(spec: WorkflowSpec, given: Mapping[str, Json]) -> dict[str, Json]:
-    """The inputs with their defaults; a workflow that declares none takes any. Raises BadInputs with all problems."""
-    for name, value in given.items():
+def checked_inputs(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the inputs with defaults applied. Raise BadInputs listing all problems.
+
+    A workflow that declares no inputs accepts any.
+    """
+    for name, value in inputs.items():
         require_json(value, f"the input {name!r}")
     if not spec.inputs:
-        return dict(given)
-    known = {declared.name: declared for declared in spec.inputs}
-    problems = [f"{name!r} is no input of {spec.id}" for name in given if name not in known]
+        return dict(inputs)
+    declared_by_name = {declared.name: declared for declared in spec.inputs}
+    problems = [f"{name!r} is not an input of {spec.id}" for name in inputs if name not in declared_by_name]
     values: dict[str, Json] = {}
-    for name, declared in known.items():
-        if name in given:
-            values[name] = given[name]
-            problems += _problems(declared, given[name])
+    for name, declared in declared_by_name.items():
+        if name in inputs:
+            values[name] = inputs[name]
+            problems += _problems(declared, inputs[name])
         elif declared.required:
             problems.append(f"{name!r} is required")
         else:
             values[name] = declared.default
     if problems:
-        raise BadInputs("; ".join(problems), f"inputs of {spec.id}: {', '.join(known)}")
+        raise BadInputs("; ".join(problems), f"inputs of {spec.id}: {', '.join(declared_by_name)}")
     return values
 
 
 def _problems(declared: InputSpec, value: Json) -> list[str]:
-    fits = isinstance(value, _TYPES[declared.type]) and (declared.type == "boolean" or not isinstance(value, bool))
-    if not fits:
+    type_matches = isinstance(value, _TYPES[declared.type]) and (
+        declared.type == "boolean" or not isinstance(value, bool)
+    )
+    if not type_matches:
         return [f"{declared.name!r} must be a {declared.type}, not {value!r}"]
     if declared.options and value not in declared.options:
         return [f"{declared.name!r} must be one of {', '.join(map(str, declared.options))}, not {value!r}"]
@@ -175,9 +194,9 @@ SetSlot = Callable[[StepSpec, object], None]
 
 
 def steps_of(columns: Mapping[str, Column], count: int) -> tuple[StepSpec, ...]:
-    """`count` steps whose fields stand in `columns`, by field; `id` and `type` must be among them.
+    """Build `count` steps from one column of values per field. `id` and `type` are required.
 
-    Each value must be sound: such steps are not checked again (`FieldsInUse.sound`).
+    The values must already be valid, because these steps are not checked again (see `FieldsInUse.prevalidated`).
     """
     steps = list(map(object.__new__, repeat(_sparse(frozenset(columns)), count)))
     for name, values in columns.items():
@@ -187,9 +206,10 @@ def steps_of(columns: Mapping[str, Column], count: int) -> tuple[StepSpec, ...]:
 
 @dataclass(frozen=True, slots=True)
 class FieldsInUse:
-    """Facts about steps that need no look into them: `fields` may hold something else than their default in some.
+    """A summary of steps that is available without reading their fields.
 
-    `sound`: all were made by `steps_of`, whose callers have checked each field by itself.
+    `fields` are those that may differ from their defaults. `prevalidated` is true if all steps came from
+    `build_steps_from_columns`, whose callers validate each field individually.
     """
 
     fields: frozenset[str]
@@ -197,28 +217,28 @@ class FieldsInUse:
 
 
 def fields_in_use(steps: Sequence[StepSpec]) -> FieldsInUse:
-    """Collects these facts from steps. Fills in nothing."""
+    """Summarize the steps without populating the defaults of sparse ones."""
     kinds = set(map(type, steps))
     in_use = [getattr(kind, "_in_use", FIELDS) for kind in kinds]
     return FieldsInUse(frozenset[str]().union(*in_use), all(hasattr(kind, "_in_use") for kind in kinds))
 
 
 def default_of(name: str) -> object:
-    """The default of a field of StepSpec. Mappings are shared by all that ask: nobody writes into a frozen step."""
+    """Return the default of a StepSpec field. Default mappings are shared and must not be modified."""
     return _DEFAULTS[name]
 
 
 @lru_cache(maxsize=SHAPES_MAX)
 def _sparse(in_use: frozenset[str]) -> type[StepSpec]:
-    rest = tuple((_SLOTS[name], value) for name, value in _DEFAULTS.items() if name not in in_use)
+    unset_slots = tuple((_SLOTS[name], value) for name, value in _DEFAULTS.items() if name not in in_use)
 
     def fill(step: StepSpec) -> None:
-        for set_slot, value in rest:
+        for set_slot, value in unset_slots:
             set_slot(step, value)
         object.__setattr__(step, "__class__", StepSpec)
 
     class SparseStep(StepSpec):
-        """A StepSpec of which only `_in_use` was read so far; an unset slot is what brings Python to __getattr__."""
+        """A StepSpec with only the `_in_use` fields set. Reading any other field fills in the defaults."""
 
         __slots__ = ()
         _in_use = in_use

@@ -1,4 +1,4 @@
-"""The state of an execution while it runs, and its result when it has ended."""
+"""The status and the result of an execution."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -9,11 +9,11 @@ from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import RUN_ENDED, Json, RunState
 from coterie.engine.performing.results import Results
 
-EARLIER: Final = "an earlier result of this key: nothing has run now, and retry=True tries it again"
+EARLIER: Final = "stored result for this key: nothing was run; pass retry=True to retry"
 
 
 class StepResults(Mapping[str, Any]):
-    """The results of completed steps, by id; read from the journal when asked for, also after the engine was closed."""
+    """The results of completed steps by ID, read lazily from the journal. Usable after the engine is closed."""
 
     def __init__(self, journal: Journal, execution: str, graph: StepGraph, results: Results) -> None:
         self._journal = journal
@@ -42,7 +42,11 @@ class StepResults(Mapping[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class WorkflowStatus:
-    """The state of an execution. `counts` counts its steps by state; times are Unix milliseconds."""
+    """A snapshot of an execution's status.
+
+    `counts` is the number of steps in each state, and `running` holds the IDs of the running steps. `reason` explains a
+    failure or cancellation. Times are Unix milliseconds, or None if the execution has not started or ended yet.
+    """
 
     workflow_id: str
     execution_id: str
@@ -57,16 +61,20 @@ class WorkflowStatus:
 
     @property
     def done(self) -> bool:
-        """Has it ended?"""
+        """Whether the execution has finished."""
         return self.status in RUN_ENDED
 
 
 @dataclass(frozen=True, slots=True)
 class WorkflowResult:
-    """The result of an execution. `execution_time` is seconds from its start to its end.
+    """The result of an execution.
 
-    `tracebacks` say where steps failed, by id; at most five. `earlier`: its key had come to this before, and nothing
-    has run now; `reason` says so too.
+    `results` maps the IDs of completed steps to their return values, and `outputs` holds the workflow's declared
+    outputs. `counts` is the number of steps in each state. `execution_time` is the duration in seconds.
+
+    `errors` maps the IDs of failed steps to their last error, and `tracebacks` holds the tracebacks of up to five of
+    them. `reason` explains a failure or cancellation. `earlier` is true if this is the stored result of an unsuccessful
+    execution with the same key and nothing was run; `reason` then mentions this too.
     """
 
     workflow_id: str
@@ -83,30 +91,30 @@ class WorkflowResult:
 
     @property
     def ok(self) -> bool:
-        """Did it complete?"""
+        """Whether the execution completed successfully."""
         return self.status == "completed"
 
     def raise_for_status(self) -> "WorkflowResult":
-        """Itself where it completed; raises WorkflowFailed with what went wrong otherwise."""
+        """Raise WorkflowFailed unless the execution completed successfully. Otherwise return this result."""
         if self.ok:
             return self
         raise WorkflowFailed(self)
 
 
 class WorkflowFailed(Exception):
-    """An execution did not complete; `result` has the rest."""
+    """An execution did not complete successfully. `result` is its WorkflowResult."""
 
     def __init__(self, result: WorkflowResult) -> None:
-        told = "; ".join(f"{step}: {message}" for step, message in list(result.errors.items())[:5])
-        again = f" ({EARLIER})" if told and result.earlier else ""
-        super().__init__(f"{result.workflow_id} {result.status}: {told or result.reason}{again}")
+        error_summary = "; ".join(f"{step}: {message}" for step, message in list(result.errors.items())[:5])
+        notice = f" ({EARLIER})" if error_summary and result.earlier else ""
+        super().__init__(f"{result.workflow_id} {result.status}: {error_summary or result.reason}{notice}")
         self.result = result
-        for step, where in result.tracebacks.items():  # Python shows it below the message
-            self.add_note(f"\nin {step}:\n{where}")
+        for step, traceback_text in result.tracebacks.items():  # Python prints notes below the message
+            self.add_note(f"\nin {step}:\n{traceback_text}")
 
 
 def status_of(record: ExecutionRecord, counts: Mapping[str, int], running: tuple[str, ...]) -> WorkflowStatus:
-    """The status of an execution as kept."""
+    """Build the status of an execution from its stored record."""
     return WorkflowStatus(
         workflow_id=record.workflow,
         execution_id=record.id,

@@ -1,4 +1,4 @@
-"""Records what a workflow function calls, and puts references in the place of results that are not there yet."""
+"""Recording of the task calls in a workflow function, with references in place of future results."""
 
 import re
 import unicodedata
@@ -15,11 +15,11 @@ from coterie.engine.hidden_results import check_fillable, filled, handles_in
 from coterie.engine.model import Json
 
 ID_CHARS_MAX: Final = 90
-"""The length of an id, which leaves room for a number."""
+"""The maximum length of a derived ID. Leaves space for a numeric suffix."""
 
 
 def id_of(name: str) -> str:
-    """The name itself if it can be an id, else what is left of it: `Tell-all` for "Tell all!"; perhaps nothing."""
+    """Return `name` if it is a valid ID, else a sanitized and possibly empty one: "Run all!" becomes `Run-all`."""
     if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,99}", name):
         return name
     letters = unicodedata.normalize("NFKD", name).encode("ascii", "ignore").decode()
@@ -27,14 +27,14 @@ def id_of(name: str) -> str:
 
 
 class _CallWithTexts(Task):
-    """A task whose arguments hold no templates, whatever their texts look like."""
+    """A task whose string arguments are always literal, even if they look like templates."""
 
     def _call(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf) -> dict[str, Json]:
         return {name: escaped(value) for name, value in super()._call(name_of, leaf).items()}
 
 
 class WorkflowBuilder:
-    """The workflow that is being recorded. Texts among its arguments are templates only where it `has_templates`."""
+    """The workflow being recorded. String arguments are treated as templates only if `has_templates` is set."""
 
     def __init__(self, workflow: Workflow, *, has_templates: bool = False) -> None:
         self.workflow = workflow
@@ -46,31 +46,31 @@ class WorkflowBuilder:
         self._objects: dict[int, object] = {}
 
     def name(self, base: str) -> str:
-        """An id that no step has yet: fetch, fetch-2, fetch-3."""
+        """Return an unused step ID: fetch, fetch-2, fetch-3."""
         count = self._used[base] = self._used.get(base, 0) + 1
         id_ = base if count == 1 else f"{base}-{count}"
         self._ids.add(id_)
         return id_
 
     def needs(self, step: str, others: Sequence[str]) -> None:
-        """More needs of a step that is recorded already."""
+        """Add dependencies to an already recorded step."""
         self._needs.setdefault(step, []).extend(others)
 
     def part(self, step: str, key: object) -> Handle:
-        """A step that takes a part of what another one returns."""
+        """Record a step that extracts `key` from the result of `step`."""
         base = id_of(f"{step}-{key}") if isinstance(key, str | int) else f"{step}-part"
         return self.add_call(base, getitem, Handle(self, step), key)
 
     def add_call(self, base: str, function: Callable[..., Any], *args: Any) -> Handle:
-        """A small step that the workflow function did not name itself."""
+        """Record an implicit helper step that calls `function`."""
         needs: dict[str, None] = {}
-        given = self.with_results(list(args), needs)
+        arguments = self.with_results(list(args), needs)
         id_ = self.name(base)
-        self.workflow.add_task(self.task_class(id_, function, dependencies=tuple(needs), args=given))
+        self.workflow.add_task(self.task_class(id_, function, dependencies=tuple(needs), args=arguments))
         return Handle(self, id_)
 
     def with_results(self, value: Any, needs: dict[str, None]) -> Any:
-        """A copy of an argument with `Result` for each handle in it; the steps of these are added to `needs`."""
+        """Return a copy of an argument with each handle replaced by a `Result`, and add those steps to `needs`."""
 
         def refer(leaf: Any) -> Any:
             if not isinstance(leaf, Handle):
@@ -81,34 +81,40 @@ class WorkflowBuilder:
         return mapped(mapped(value, self._argument), refer)
 
     def with_templates(self, value: Any, needs: dict[str, None], *, is_argument: bool = False) -> Json:
-        """Replaces handles in the settings of a step by templates. `is_argument`: its texts are for a task."""
+        """Replace the handles in a step's config with templates. With `is_argument`, its strings are task arguments."""
 
         def write(leaf: Any) -> Json:
             if not isinstance(leaf, Handle):
                 return self.workflow.objects.hold(leaf)
             needs[leaf.step] = None
             template = "${{ steps['" + leaf.step + "'].result }}"
-            return Template(template) if only_texts else template
+            return Template(template) if escape_strings else template
 
-        only_texts = is_argument and not self._has_templates
+        escape_strings = is_argument and not self._has_templates
         document = kept(mapped(value, self._argument), write)
-        return escaped(document) if only_texts else document
+        return escaped(document) if escape_strings else document
 
     def finish(self, returned: Any) -> Any:
-        """Ends the recording; returns what `resolved` takes. Raises TypeError for handles that would stay handles."""
+        """Finish recording and return the value for `resolve_handles`. Raise TypeError for handles that cannot be
+        replaced.
+        """
         returned = mapped(returned, self._returned)
         seen: set[int] = set()
-        for each in self._objects.values():
-            if hidden := handles_in(each, seen):
+        for obj in self._objects.values():
+            if nested := handles_in(obj, seen):
                 raise TypeError(
-                    f"a {type(each).__qualname__} holds what {hidden[0].step} returns, which is not known yet: make it "
-                    "in a task that gets the result"
+                    f"a {type(obj).__qualname__} contains the result of {nested[0].step}, which is not available "
+                    "yet: create the object in a task that receives the result"
                 )
         self.workflow.add_needs(self._needs)
         return returned
 
     def _argument(self, leaf: Any) -> Any:
-        """Checks a part of an argument. A step makes a named tuple of results; other containers become plain ones."""
+        """Check one leaf of an argument.
+
+        A named tuple that contains handles is built by a helper step. Other container subclasses with handles become
+        plain containers.
+        """
         if isinstance(leaf, str):
             self._check_text(leaf)
         elif isinstance(leaf, CONTAINERS) and handles_in(leaf):
@@ -129,17 +135,17 @@ class WorkflowBuilder:
         return leaf
 
     def _check_text(self, text: str) -> None:
-        """Refuses a text that was made of a list with a handle, or by `!r`. `repr` cannot refuse: debuggers call it."""
+        """Reject a string that contains a handle's `repr`. `repr` itself cannot raise, because debuggers call it."""
         for step in SHOWN.findall(text):
             if step in self._ids:
-                raise TypeError(f"what {step} returns is not known yet: write the text in a task that gets it")
+                raise TypeError(f"the result of {step} is not available yet: pass it to a task and format it there")
 
 
 RECORDING: Final[ContextVar[WorkflowBuilder | None]] = ContextVar("coterie_recording", default=None)
 
 
 def resolved(returned: Any, result_of: Callable[[Handle], Any]) -> Any:
-    """The value that a workflow function returned, with results for its handles."""
+    """Return a workflow function's return value with its handles replaced by results."""
 
     def change(leaf: Any) -> Any:
         if is_named_tuple(leaf):

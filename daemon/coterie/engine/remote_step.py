@@ -1,8 +1,9 @@
-"""Carries out a step of the engine, or a whole workflow, as a step of a job: `python -m coterie.engine.remote_step`.
+"""Run one engine step, or a whole workflow, as a step of a job: `python -m coterie.engine.remote_step`.
 
-What is to be done comes in the event of the run, what the needs came to in a file, and the rest in variables that the
-runner sets: see `spread/work.py`. What it came to is told by outputs. Exit codes: 0 where it completed or was skipped,
-1 where it failed, 143 where it was stopped, and that of a UserError where there was nothing to be done.
+The work is described by the run's event, a file with the results of dependencies, and environment variables set by the
+runner (see `distributed/work.py`). The outcome is reported through step outputs.
+
+Exit codes: 0 if completed or skipped, 1 if failed, 143 if stopped, or the UserError's code if the work could not start.
 """
 
 import os
@@ -28,8 +29,8 @@ TERMINATED: Final = 128 + signal.SIGTERM
 
 
 def main() -> int:
-    """Carries it out; returns the exit code."""
-    # The engine's lines are UTF-8 whatever the peer's locale is, and its runner reads each as it comes.
+    """Run the work and return the exit code."""
+    # The engine writes UTF-8 regardless of the peer's locale, and the runner reads output line by line.
     cast("Any", sys.stdout).reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
     try:
         work = read_work(os.environ, Path.cwd())
@@ -37,11 +38,11 @@ def main() -> int:
     except UserError as error:
         _say(command("error", f"{error.message}; {error.hint}" if error.hint else error.message))
         return error.exit_code
-    ended = anyio.run(_carry_out, engine, record, work)
-    ended.write(work.output)
-    if ended.state == "cancelled":
+    report = anyio.run(_carry_out, engine, record, work)
+    report.write(work.output)
+    if report.state == "cancelled":
         return TERMINATED
-    return 0 if ended.ok else FAILED
+    return 0 if report.ok else FAILED
 
 
 def _say(line: str) -> None:
@@ -49,27 +50,27 @@ def _say(line: str) -> None:
 
 
 async def _carry_out(engine: WorkflowEngine, record: ExecutionRecord, work: Work) -> StepReport:
-    ended = StepReport("cancelled")
+    report = StepReport("cancelled")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_stop_on_signal, tasks.cancel_scope)
         async with engine:
             await engine.perform(record)
-            ended = _ended_step(engine, work) if work.step else _ended_whole(engine, work)
+            report = _ended_step(engine, work) if work.step else _ended_whole(engine, work)
         tasks.cancel_scope.cancel()
-    if ended.error:
-        _say(command("error", ended.error))
-    return ended
+    if report.error:
+        _say(command("error", report.error))
+    return report
 
 
 async def _stop_on_signal(scope: anyio.CancelScope) -> None:
-    """The runner asks before it kills: steps are stopped in their own way first."""
+    """Cancel on a signal, so that steps can stop gracefully before the runner kills the process."""
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async for _ in signals:
             scope.cancel()
 
 
 def _accepted(work: Work) -> tuple[WorkflowEngine, ExecutionRecord]:
-    """An engine that knows what has ended already, and what it is to perform. Raises UserError."""
+    """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError."""
     journal = SqliteJournal(None, durability="none")
     log = StepPrinter(_say, work.step)
     engine = WorkflowEngine(settings=_settings(work), journal=journal, output=log, observers=[log])
@@ -82,18 +83,18 @@ def _accepted(work: Work) -> tuple[WorkflowEngine, ExecutionRecord]:
 
 
 def _settings(work: Work) -> EngineSettings:
-    processors = len(os.sched_getaffinity(0))
+    cpu_count = len(os.sched_getaffinity(0))
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return EngineSettings(
-        max_concurrent_tasks=max(2, processors),
-        resources={"cpu": float(processors), "memory": float(memory)},
+        max_concurrent_tasks=max(2, cpu_count),
+        resources={"cpu": float(cpu_count), "memory": float(memory)},
         isolate_functions=True,
         env=work.env,
     )
 
 
 def _record(work: Work, planned: Planned) -> ExecutionRecord:
-    """Its id is the run's, so that idempotency keys are the same on whichever peer."""
+    """Build the execution record. It uses the run's ID, so idempotency keys are the same on every peer."""
     return ExecutionRecord(
         id=work.run,
         workflow=planned.spec.id,
@@ -125,7 +126,7 @@ def _ended_step(engine: WorkflowEngine, work: Work) -> StepReport:
 
 
 def _reason(engine: WorkflowEngine, work: Work, position: int) -> str:
-    """Describes the failure of the last attempt; empty if something else kept the step from completing."""
+    """Describe the last failed attempt, or return "" if the step did not complete for another reason."""
     notes = [note for _, note in engine.core.journal.notes(work.run, position) if note.kind == "failed"]
     return f"{notes[-1].body['class']}: {notes[-1].body['message']}" if notes else ""
 

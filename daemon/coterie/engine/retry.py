@@ -1,4 +1,4 @@
-"""Decides whether a failed attempt is tried again, and after how long."""
+"""Retry policy: whether a failed attempt is retried, and after what delay."""
 
 import difflib
 import math
@@ -11,10 +11,10 @@ from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.errors import UserError
 
 RETRYABLE: Final[frozenset[ErrorClass]] = frozenset({"connection", "timeout", "server", "temporary", "failure"})
-"""The classes of errors that are tried again unless a step says otherwise.
+"""The error classes that are retried by default.
 
-"failure", an error of no known kind, is among them: who asks for retries means the RuntimeError of a flaky function
-as well, and so do Celery, Prefect and Temporal.
+This includes "failure" (unclassified errors), because users who request retries expect them to cover a flaky function's
+RuntimeError. Celery, Prefect and Temporal do the same.
 """
 
 ATTEMPTS_MAX: Final = 10_000
@@ -22,18 +22,21 @@ DELAY_S_MAX: Final = 7 * 24 * 3600.0
 
 
 class BadRetryConfig(UserError, ValueError):
-    """A RetryConfig that cannot be meant; the text names the field."""
+    """A RetryConfig is invalid. The message names the field."""
 
     code = "bad-retry"
 
 
 @dataclass(frozen=True, slots=True)
 class RetryConfig:
-    """`max_attempts` counts the first try. Delays are seconds. Raises BadRetryConfig.
+    """A retry policy with exponential backoff. Raises BadRetryConfig for invalid values.
 
-    The n-th delay is drawn from 0 to min(max_delay, base_delay * exponential_base ** (n - 1)) (full jitter: Brooker,
-    "Exponential Backoff And Jitter", AWS 2015); without `jitter` it is that bound. `retryable_errors` names the
-    classes that are tried again; names of exception types may stand among them ("KeyError", not its subclasses).
+    `max_attempts` includes the first attempt. Delays are in seconds. The n-th delay is bounded by min(max_delay,
+    base_delay * exponential_base ** (n - 1)). With `jitter` it is drawn at random between 0 and that bound (full
+    jitter: Brooker, "Exponential Backoff And Jitter", AWS 2015); otherwise it equals the bound.
+
+    `retryable_errors` lists the error classes to retry. It may also contain exception names such as "KeyError", which
+    do not match subclasses.
     """
 
     max_attempts: int = 3
@@ -49,16 +52,17 @@ class RetryConfig:
         _check_number("max_delay", self.max_delay, 0.0, DELAY_S_MAX)
         _check_number("exponential_base", self.exponential_base, 1.0, 1000.0)
         if isinstance(self.retryable_errors, str | type):
-            raise BadRetryConfig("retryable_errors must be a set of names, and is one name", "write {...} around it")
-        # Lists and sets are welcome; kept is what can be hashed and cannot change.
+            raise BadRetryConfig("retryable_errors must be a set of names, not a single name", "wrap it in {...}")
+        # Accept any iterable, but store an immutable, hashable set.
         object.__setattr__(self, "retryable_errors", frozenset(self.retryable_errors))
         for name in sorted(self.retryable_errors, key=repr):
             _check_name(name)
 
     def delay_s(self, failures: int, random: Callable[[], float], retry_after_s: float | None = None) -> float:
-        """Seconds to wait after the n-th failure (from 1); `random` draws from [0, 1).
+        """Return the delay in seconds after failure number `failures`, counted from 1.
 
-        Never less than Retry-After, also where that is above `max_delay`, up to RETRY_AFTER_S_MAX.
+        `random` returns a value in [0, 1). The delay is at least `retry_after_s` (capped at RETRY_AFTER_S_MAX), even if
+        that exceeds `max_delay`.
         """
         bound_s = compute_backoff(failures - 1, self.base_delay, self.max_delay, factor=self.exponential_base)
         delay_s = random() * bound_s if self.jitter else bound_s
@@ -72,10 +76,10 @@ class RetryConfig:
         total_timeout_s: float | None,
         random: Callable[[], float],
     ) -> float | None:
-        """Seconds until the next try, None where there is none; `why_no_retry` says why.
+        """Return the seconds until the next attempt, or None if there is none (see `why_no_retry`).
 
-        `failures_so_far` counts this one and leaves out lost attempts, which are always tried again, at once.
-        `elapsed_s` has passed since the first try began. A try that would begin after the total timeout is none.
+        `failures_so_far` includes this failure but not lost attempts, which are always retried immediately. `elapsed_s`
+        is the time since the first attempt started. No attempt is scheduled to start after the total timeout.
         """
         if failure.error_class == "lost":
             delay_s = 0.0
@@ -86,8 +90,8 @@ class RetryConfig:
         return None if total_timeout_s is not None and elapsed_s + delay_s >= total_timeout_s else delay_s
 
     def why_no_retry(self, failure: Failure, failures_so_far: int) -> str:
-        """The reason why `decide` said None to the same failure, for people."""
-        return self._refusal(failure, failures_so_far) or "the next try would begin after the total timeout"
+        """Explain why `decide` returned None for this failure."""
+        return self._refusal(failure, failures_so_far) or "the next attempt would start after the total timeout"
 
     def _refusal(self, failure: Failure, failures_so_far: int) -> str:
         if failure.error_class == "cancelled":
@@ -96,38 +100,38 @@ class RetryConfig:
             return f"{failures_so_far} of {self.max_attempts} attempts have failed"
         if failure.error_class in self.retryable_errors or failure.type_name in self.retryable_errors:
             return ""
-        return f"errors of the class {failure.error_class!r} are not tried again"
+        return f"errors of class {failure.error_class!r} are not retried"
 
 
-def _check_number(name: str, value: object, least: float, most: float) -> None:
+def _check_number(name: str, value: object, minimum: float, maximum: float) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
-        raise BadRetryConfig(f"{name} must be a number, and is {value!r}")
-    if not least <= value <= most:
-        raise BadRetryConfig(f"{name} must be from {least:g} to {most:g}, and is {value!r}")
+        raise BadRetryConfig(f"{name} must be a number, got {value!r}")
+    if not minimum <= value <= maximum:
+        raise BadRetryConfig(f"{name} must be between {minimum:g} and {maximum:g}, got {value!r}")
 
 
-def _check_integer(name: str, value: object, least: int, most: int) -> None:
+def _check_integer(name: str, value: object, minimum: int, maximum: int) -> None:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise BadRetryConfig(f"{name} must be a whole number, and is {value!r}")
-    _check_number(name, value, least, most)
+        raise BadRetryConfig(f"{name} must be an integer, got {value!r}")
+    _check_number(name, value, minimum, maximum)
 
 
 def _check_name(name: object) -> None:
-    """A class of errors, or what looks like the name of an exception type."""
+    """Raise BadRetryConfig unless `name` is a retryable error class or looks like an exception name."""
     if name in ERROR_CLASSES and name != "cancelled":
         return
     if name == "cancelled":
-        raise BadRetryConfig("retryable_errors names 'cancelled', but what was cancelled is never tried again")
+        raise BadRetryConfig("retryable_errors contains 'cancelled', but cancelled steps are never retried")
     if isinstance(name, type):
         raise BadRetryConfig(
-            f"retryable_errors names {name.__name__} itself, and not its name",
-            f'write "{name.__name__}"; its subclasses are named one by one',
+            f"retryable_errors contains the type {name.__name__} instead of its name",
+            f'write "{name.__name__}"; subclasses must be listed separately',
         )
-    # Classes of errors are lower case, exception types by custom are not: a mistyped class is found out.
+    # Error classes are lower case and exception names conventionally are not, so this catches mistyped classes.
     if not isinstance(name, str) or not name.isidentifier() or name.islower():
-        near = difflib.get_close_matches(str(name), ERROR_CLASSES, 1)
-        hint = f"did you mean {near[0]!r}?" if near else "they are: " + ", ".join(ERROR_CLASSES)
-        raise BadRetryConfig(f"retryable_errors names {name!r}, which is no class of errors", hint)
+        matches = difflib.get_close_matches(str(name), ERROR_CLASSES, 1)
+        hint = f"did you mean {matches[0]!r}?" if matches else "valid classes: " + ", ".join(ERROR_CLASSES)
+        raise BadRetryConfig(f"retryable_errors contains the unknown error class {name!r}", hint)
 
 
 NO_RETRY: Final = RetryConfig(max_attempts=1)

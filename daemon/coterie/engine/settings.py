@@ -1,4 +1,4 @@
-"""The settings of an engine."""
+"""Engine settings."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -7,12 +7,19 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class EngineSettings:
-    """Limits of one engine. Times are seconds, sizes bytes; `env` is what steps see of this machine's environment.
+    """The limits and options of an engine. Times are in seconds and sizes in bytes.
 
-    `resources` is what steps may take together (StepSpec.resources). `queue_max` bounds executions that have not ended:
-    one more is answered with QueueFull. `isolate_functions`: Python functions run in processes of their own, imported
-    from the execution's source tree, and not in this one. `work_dir` holds workspaces of executions. `niceness`: by how
-    much commands are nicer than this process.
+    `max_concurrent_tasks` limits running steps across all executions, and `threads_max` the threads for synchronous
+    functions. Submissions beyond `queue_max` unfinished executions raise QueueFull. `resources` is the capacity that
+    steps share (see `StepSpec.resources`). Waiting steps gain one priority level per `ageing_s`. `grace_s` is how long
+    a process has to exit before it is killed.
+
+    Results larger than `result_inline_bytes_max` are stored in files, and `result_bytes_max` is the maximum size of a
+    result. `output_bytes_max` limits captured output.
+
+    With `isolate_functions`, Python functions are imported from the execution's source tree and run in worker
+    processes. `env` is the environment that steps see. `work_dir` holds the workspaces of executions. `niceness` is
+    added to this process's nice value for commands.
     """
 
     max_concurrent_tasks: int = 10

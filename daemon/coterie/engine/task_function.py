@@ -1,4 +1,4 @@
-"""A function with `@task`: plain outside of workflow functions, a step in them."""
+"""The wrapper that `@task` returns."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import fields
@@ -25,7 +25,11 @@ _OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions))
 
 
 class TaskFunction(Generic[P, R]):
-    """A function that can be a step. Outside of a workflow it is called as it is; `fn` is the plain function always."""
+    """A function decorated with `@task`.
+
+    Calling it inside a workflow function records a step; elsewhere it calls the function directly. `fn` is the
+    undecorated function.
+    """
 
     def __init__(
         self, fn: Callable[P, R], name: str, options: "TaskOptionTypes", owner: tuple[object, ...] = ()
@@ -46,26 +50,28 @@ class TaskFunction(Generic[P, R]):
         self: "TaskFunction[Concatenate[Any, Rest], R]", owner: object, kind: type | None = None
     ) -> "TaskFunction[Rest, R]": ...
     def __get__(self, owner: object | None, kind: type | None = None) -> "TaskFunction[..., R]":
-        """The task of a method's object, which is its first argument."""
+        """Bind the task to an instance when it is used as a method."""
         return self if owner is None else TaskFunction(self.fn, self.task_name, self._options, (owner,))
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls the function; in a workflow function records a step, and returns a Handle in place of the result."""
+        """Call the function or, inside a workflow function, record a step and return a Handle for its result."""
         builder = RECORDING.get()
         if builder is None:
-            plain: Callable[..., R] = self.fn
-            return plain(*self._owner, *args, **kwargs)
+            function: Callable[..., R] = self.fn
+            return function(*self._owner, *args, **kwargs)
         step = builder.name(self.task_name)
         check_call(self.task_name, self.fn, (*self._owner, *args), kwargs)
         needs: dict[str, None] = {}
-        given = [*self._owner, *builder.with_results(list(args), needs)]
-        named = builder.with_results(kwargs, needs)
-        task = builder.task_class(step, self.fn, dependencies=tuple(needs), args=given, kwargs=named, **self._options)
+        arguments = [*self._owner, *builder.with_results(list(args), needs)]
+        keyword_arguments = builder.with_results(kwargs, needs)
+        task = builder.task_class(
+            step, self.fn, dependencies=tuple(needs), args=arguments, kwargs=keyword_arguments, **self._options
+        )
         builder.workflow.add_task(task)
         return cast("R", Handle(builder, step))
 
     def options(self, **changed: "Unpack[TaskOptionTypes]") -> "TaskFunction[P, R]":
-        """Returns the task with other options, for one call: `fetch.options(timeout=5)(url)`."""
+        """Return a copy of the task with some options overridden: `fetch.options(timeout=5)(url)`."""
         check_options(changed)
         return TaskFunction(self.fn, self.task_name, {**self._options, **changed}, self._owner)
 
@@ -80,52 +86,55 @@ class TaskFunction(Generic[P, R]):
     @overload
     def map(self, items: Iterable[Any], *more: Iterable[Any], max_parallel: int = 0, **kwargs: Any) -> list[R]: ...
     def map(self, items: Any, *more: Any, max_parallel: int = 0, **kwargs: Any) -> Any:
-        """One call for each of `items` (a list, or the Handle of one), all at once or `max_parallel` at a time.
+        """Call the task for each of `items` (a list or a Handle of one) and return the results in item order.
 
-        With `more` lists, each call gets an item of each: `add.map([1, 2], [10, 20])` gives [11, 22]. Returns the list
-        of results, in the order of the items. `kwargs` go to each call. Raises ValueError for lists of unequal lengths.
+        At most `max_parallel` calls run at a time; 0 means no limit. With `more` lists, each call gets one item from
+        each: `add.map([1, 2], [10, 20])` returns [11, 22]. `kwargs` are passed to every call. Raise ValueError if the
+        lists differ in length.
         """
         lists = (items, *more)
         check_call(self.task_name, self.fn, (*self._owner, *[None] * len(lists)), kwargs)
         names = names_of(self.fn, len(lists), len(self._owner))
         builder = RECORDING.get()
         if builder is None:
-            plain: Callable[..., R] = self.fn
-            return [plain(*self._owner, *each, **kwargs) for each in together(names, *lists)]
+            function: Callable[..., R] = self.fn
+            return [function(*self._owner, *entry, **kwargs) for entry in together(names, *lists)]
         if more:
             items = self._together(builder, names, lists)
         step = builder.name(self.task_name)
         needs: dict[str, None] = {}
-        given = builder.with_templates(items if isinstance(items, Handle) else list(items), needs, is_argument=True)
-        named = builder.with_results(kwargs, needs)
+        arguments = builder.with_templates(items if isinstance(items, Handle) else list(items), needs, is_argument=True)
+        keyword_arguments = builder.with_results(kwargs, needs)
         parts = [Item(part) for part in range(len(lists))] if more else [Item()]
-        call = builder.task_class("child", self.fn, args=[*self._owner, *parts], kwargs=named, **self._options)
+        call = builder.task_class(
+            "child", self.fn, args=[*self._owner, *parts], kwargs=keyword_arguments, **self._options
+        )
         inner = builder.workflow.step_of(call)
-        config: dict[str, Json] = {"items": given, "step": inner, "max_parallel": max_parallel}
+        config: dict[str, Json] = {"items": arguments, "step": inner, "max_parallel": max_parallel}
         builder.workflow.add_step(StepSpec(id=step, type="map", needs=tuple(needs), config=config))
         return Handle(builder, step)
 
     def _together(self, builder: WorkflowBuilder, names: list[str], lists: tuple[Any, ...]) -> Any:
-        """The items of each call; a step puts them together if a list is not known yet."""
-        if not any(isinstance(each, Handle) for each in lists):
+        """Return the argument tuples of the calls. If a list is a future result, record a step that zips them."""
+        if not any(isinstance(entry, Handle) for entry in lists):
             return together(names, *lists)
-        given = [each if isinstance(each, Handle) else list(each) for each in lists]
-        return builder.add_call(f"{self.task_name}-items", together, names, *given)
+        arguments = [entry if isinstance(entry, Handle) else list(entry) for entry in lists]
+        return builder.add_call(f"{self.task_name}-items", together, names, *arguments)
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            own = vars(self).get("__name__", "it")
-            way_out = f"call it, {own}(...), or for each value of a list, {own}.map([...])"
-            raise AttributeError(f"a task has no {name!r}: {way_out}", name=name, obj=self)
+            function_name = vars(self).get("__name__", "it")
+            hint = f"call it as {function_name}(...), or map it over a list with {function_name}.map([...])"
+            raise AttributeError(f"a task has no attribute {name!r}: {hint}", name=name, obj=self)
 
 
 def check_options(options: Mapping[str, Any]) -> None:
-    """Raises UserError for options that a task does not have, and for values that cannot be meant."""
+    """Raise UserError for unknown task options or invalid values."""
     unknown = sorted(set(options) - _OPTIONS)
     if unknown:
-        raise UserError(f"a task has no option {unknown[0]!r}", f"options: {', '.join(sorted(_OPTIONS))}")
+        raise UserError(f"unknown task option {unknown[0]!r}", f"options: {', '.join(sorted(_OPTIONS))}")
     TaskOptions(**cast("Any", options)).retry_config()
     undo = options.get("compensate")
     if undo is not None and not callable(undo) and not isinstance(undo, str):
-        raise UserError(f"compensate is {undo!r}; it must be a function that undoes the task")
+        raise UserError(f"compensate must be a function that undoes the task, got {undo!r}")

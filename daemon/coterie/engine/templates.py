@@ -1,6 +1,7 @@
-"""Templates in the configuration of steps: `${{ steps.fetch.result.rows }}`, in GitHub's expression language.
+"""Templates in step configuration, such as `${{ steps.fetch.result.rows }}`, in GitHub's expression language.
 
-Two things differ from GitHub: the contexts (below), and that a list or an object within a text becomes JSON there.
+There are two differences from GitHub: the available contexts, and that a list or object interpolated into a string is
+rendered as JSON.
 """
 
 import json
@@ -19,10 +20,10 @@ from coterie_protocols.workflow.expressions.template import OPEN, parts_of
 from coterie_protocols.workflow.expressions.values import CaseSensitive, FilteredArray, bounded, tidy_number, to_text
 
 CONTEXTS: Final = frozenset({"inputs", "vars", "steps", "needs", "item", "index", "execution"})
-"""The names that a template may use. The environment of a machine is not among them."""
+"""The contexts that a template may use. The machine's environment is not exposed."""
 
 SOURCES_MAX: Final = 4096
-"""The number of templates whose references are remembered."""
+"""The number of templates whose references are cached."""
 
 _ENDED: Final[frozenset[StepState]] = frozenset({"completed", "failed", "skipped", "cancelled"})
 
@@ -31,14 +32,14 @@ Path = tuple[str | int, ...]
 
 @dataclass(frozen=True, slots=True)
 class TemplateProblem:
-    """A template that cannot be read: where it is in the value, and why. Starts with the path from the value."""
+    """An invalid template: its path within the checked value, and the error message."""
 
     path: Path
     message: str
 
 
 class References(NamedTuple):
-    """The names after `steps.`, `needs.`, `inputs.` and `vars.`."""
+    """The names referenced after `steps.`, `needs.`, `inputs.` and `vars.`."""
 
     steps: frozenset[str] = frozenset()
     needs: frozenset[str] = frozenset()
@@ -46,31 +47,31 @@ class References(NamedTuple):
     vars: frozenset[str] = frozenset()
 
     def __or__(self, other: "References") -> "References":
-        return References(*(mine | theirs for mine, theirs in zip(self, other, strict=True)))
+        return References(*(left | right for left, right in zip(self, other, strict=True)))
 
 
 NO_REFERENCES: Final = References()
 
 
 def contexts(context: ExecutionContext, results: Mapping[str, Any], *, as_values: bool = False) -> dict[str, Json]:
-    """The contexts for the templates of one attempt.
+    """Build the template contexts for one attempt.
 
-    `results` are those of its needs, as the executor gets them. `steps.<id>` answers for every step that has ended,
-    `needs` for the step's own needs; both with `state` and `result`. What is not there is null. Templates see
-    JSON; with `as_values` they see what functions returned, to hand it on to others.
+    `results` are the results of the step's dependencies, as passed to the executor. `steps.<id>` covers every finished
+    step and `needs` the direct dependencies; each entry has `state` and `result`. Missing values are null. Results are
+    converted to JSON unless `as_values` is set, which keeps the Python values for passing to other functions.
     """
-    seen = _unchanged if as_values else as_json
+    convert = _unchanged if as_values else as_json
     run = context.run
     try:
         needed = run.needs(context.step_id)
-    except KeyError:  # compensations and outputs of a run are no steps of its plan
+    except KeyError:  # compensations and workflow outputs are not steps of the plan
         needed = tuple(results)
     return {
         "inputs": context.inputs,
         "vars": context.variables,
-        "steps": _EndedSteps(context, seen),
-        "needs": CaseSensitive({need: _EndedStep(run.state(need), results.get(need), seen) for need in needed}),
-        "item": seen(context.item),
+        "steps": _EndedSteps(context, convert),
+        "needs": CaseSensitive({need: _EndedStep(run.state(need), results.get(need), convert) for need in needed}),
+        "item": convert(context.item),
         "index": context.index,
         "execution": {
             "id": context.execution_id,
@@ -87,36 +88,36 @@ def _unchanged(value: Any) -> Any:
 
 
 class _EndedStep(dict[str, Json]):
-    """The `state` and the `result` of a step. The latter is made JSON when a template names it: not all have any."""
+    """A step's `state` and `result`. The result is converted on access, because not every value converts to JSON."""
 
     __slots__ = ("_seen",)
 
-    def __init__(self, state: StepState, result: Any, seen: Callable[[Any], Json]) -> None:
+    def __init__(self, state: StepState, result: Any, convert: Callable[[Any], Json]) -> None:
         super().__init__(state=state, result=result)
-        self._seen = seen
+        self._seen = convert
 
     def __getitem__(self, name: str) -> Json:
         value = super().__getitem__(name)
         return self._seen(value) if name == "result" else value
 
     def values(self) -> Any:
-        """The values as a template that names the whole step sees them."""
+        """Return the values, with the result converted."""
         return [self[name] for name in self]
 
     def items(self) -> Any:
-        """The values with their names."""
+        """Return the items, with the result converted."""
         return [(name, self[name]) for name in self]
 
 
 class _EndedSteps(CaseSensitive):
-    """Steps by id, looked up when a template names them: a run may have very many."""
+    """Finished steps by ID, looked up lazily because an execution may have very many."""
 
     __slots__ = ("_run", "_seen")
 
-    def __init__(self, context: ExecutionContext, seen: Callable[[Any], Json]) -> None:
+    def __init__(self, context: ExecutionContext, convert: Callable[[Any], Json]) -> None:
         super().__init__()
         self._run = context.run
-        self._seen = seen
+        self._seen = convert
 
     def __contains__(self, name: object) -> bool:
         if super().__contains__(name):
@@ -134,19 +135,19 @@ class _EndedSteps(CaseSensitive):
 
 
 def evaluate(source: str, contexts: Mapping[str, Json]) -> Json:
-    """The value of a template: of any type where it is one whole `${{ }}`, else a text. Raises ExpressionError."""
+    """Evaluate a template. A single `${{ }}` yields any type; anything else yields a string. Raise ExpressionError."""
     if OPEN not in source:
         return source
     parts = parts_of(source)
     if len(parts) == 1 and parts[0].is_expression:
         return _value(parts[0].text, contexts)
-    texts = [_text(_value(part.text, contexts)) if part.is_expression else part.text for part in parts]
-    bounded(sum(map(len, texts)))
-    return "".join(texts)
+    strings = [_text(_value(part.text, contexts)) if part.is_expression else part.text for part in parts]
+    bounded(sum(map(len, strings)))
+    return "".join(strings)
 
 
 def evaluate_deep(value: Json, contexts: Mapping[str, Json]) -> Json:
-    """The value with every template in it evaluated; keys stay as they are. Raises ExpressionError."""
+    """Evaluate every template in a nested value, leaving keys unchanged. Raise ExpressionError."""
     if isinstance(value, str):
         return evaluate(value, contexts)
     if isinstance(value, Mapping):
@@ -158,18 +159,18 @@ def evaluate_deep(value: Json, contexts: Mapping[str, Json]) -> Json:
 
 
 def evaluate_condition(condition: str, contexts: Mapping[str, Json]) -> Json:
-    """The value of an `if`, given with or without `${{ }}`; true of an empty one. Raises ExpressionError."""
+    """Evaluate an `if`, with or without `${{ }}`. An empty condition is true. Raise ExpressionError."""
     source = condition_source(condition)
     return _value(source, contexts) if source else True
 
 
 def is_fixed(value: Json) -> bool:
-    """Is there no template in it, so that it is the same each time?"""
+    """Return whether the value contains no templates."""
     return not has_template(value)
 
 
 def has_template(value: Json) -> bool:
-    """Is there a `${{` anywhere in the value? Asked of every step there is, so it takes short ways."""
+    """Return whether `${{` appears anywhere in the value. Optimized, because it is called for every step."""
     kind: type[Any] = value.__class__
     if kind is str:
         return OPEN in value
@@ -181,7 +182,7 @@ def has_template(value: Json) -> bool:
         items = cast(Iterable[Json], value)
     else:
         return isinstance(value, str) and OPEN in value
-    for item in items:  # noqa: SIM110 - `any` would make a generator for each
+    for item in items:  # noqa: SIM110 - `any` would create a generator per call
         if has_template(item):
             return True
     return False
@@ -191,27 +192,27 @@ _ATOMS: Final[frozenset[type]] = frozenset({type(None), bool, int, float})
 
 
 def references(value: Json) -> References:
-    """The steps that templates in the value name; what cannot be read is left to `template_problems`."""
-    found = NO_REFERENCES
+    """Return the references of all templates in the value. Invalid templates are left to `find_template_problems`."""
+    refs = NO_REFERENCES
     if has_template(value):
         for _, text in _templates(value, ()):
-            found |= _read_template(text)[0]
-    return found
+            refs |= _read_template(text)[0]
+    return refs
 
 
 def condition_references(condition: str) -> References:
-    """The references of an `if`."""
+    """Return the references of an `if`."""
     return _read_condition(condition)[0] if condition else NO_REFERENCES
 
 
 def template_problems(value: Json) -> list[TemplateProblem]:
-    """Every template in the value that cannot be read, each with its path."""
-    found = ((path, _read_template(text)[1]) for path, text in _templates(value, ()))
-    return [TemplateProblem(path, message) for path, message in found if message]
+    """Return every invalid template in the value, with its path."""
+    checked = ((path, _read_template(text)[1]) for path, text in _templates(value, ()))
+    return [TemplateProblem(path, message) for path, message in checked if message]
 
 
 def condition_problem(condition: str) -> str | None:
-    """The reason why an `if` cannot be read, in one sentence; None where it can."""
+    """Return the error message for an invalid `if`, or None if it is valid."""
     return _read_condition(condition)[1] or None
 
 
@@ -232,7 +233,8 @@ def _value(source: str, contexts: Mapping[str, Json]) -> Any:
     value = evaluate_expression(expression, contexts)
     if isinstance(value, FilteredArray):
         return list(value)
-    computed = not isinstance(expression.tree, Context | Index)  # literals are doubles to the language
+    # The expression language parses number literals as floats.
+    computed = not isinstance(expression.tree, Context | Index)
     return tidy_number(value) if computed and isinstance(value, float) else value
 
 
@@ -244,7 +246,7 @@ def _text(value: Json) -> str:
 
 @lru_cache(maxsize=SOURCES_MAX)
 def _read_template(text: str) -> tuple[References, str]:
-    """The steps that a template names, and what is wrong with it or ''."""
+    """Return a template's references and its error message, which is "" if it is valid."""
     try:
         sources = [part.text for part in parts_of(text) if part.is_expression]
         return _read_expressions(sources)
@@ -261,23 +263,25 @@ def _read_condition(text: str) -> tuple[References, str]:
 
 
 def _read_expressions(sources: list[str]) -> tuple[References, str]:
-    found = NO_REFERENCES
+    refs = NO_REFERENCES
     for source in sources:
-        named, vague = _steps_named(parse_expression(source, CONTEXTS, {}))
-        found |= named
-        if vague:
-            return found, f"'{source}' does not say which step it means: write steps.<id>"
-    return found, ""
+        expression_refs, has_bare_steps = _steps_named(parse_expression(source, CONTEXTS, {}))
+        refs |= expression_refs
+        if has_bare_steps:
+            return refs, f"'{source}' does not specify a step: write steps.<id>"
+    return refs, ""
 
 
 def _steps_named(expression: Expression) -> tuple[References, bool]:
-    """The names in the expression, and whether `steps` stands without an id: the other contexts may."""
+    """Return the expression's references, and whether it uses `steps` without an ID. Other contexts may appear bare."""
     nodes = list(walk(expression.tree))
     ids: dict[str, set[str]] = {context: set() for context in References._fields}
-    told: set[int] = set()
+    indexed_nodes: set[int] = set()
     for node in nodes:
         if isinstance(node, Index) and isinstance(node.target, Context) and isinstance(node.index, Constant):
-            told.add(id(node.target))
+            indexed_nodes.add(id(node.target))
             ids.setdefault(node.target.name.lower(), set()).add(to_text(node.index.value))
-    vague = any(isinstance(node, Context) and node.name.lower() == "steps" and id(node) not in told for node in nodes)
-    return References(*(frozenset(ids[context]) for context in References._fields)), vague
+    has_bare_steps = any(
+        isinstance(node, Context) and node.name.lower() == "steps" and id(node) not in indexed_nodes for node in nodes
+    )
+    return References(*(frozenset(ids[context]) for context in References._fields)), has_bare_steps

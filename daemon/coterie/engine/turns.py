@@ -1,7 +1,7 @@
-"""Threads that use one engine take turns: each has an event loop of its own, and an execution belongs to one loop.
+"""A lock that lets one thread at a time use an engine, because each execution belongs to one thread's event loop.
 
-Web servers such as Flask's answer each request in some thread. Within a thread an engine performs any number of
-executions at a time.
+Web servers such as Flask's handle requests in arbitrary threads. Within one thread, an engine can run any number of
+executions concurrently.
 """
 
 from collections import deque
@@ -16,11 +16,11 @@ import anyio.to_thread
 from coterie_protocols.errors import UserError
 
 WAITING_MAX: Final = 1000
-"""Threads that wait for one engine; each has a second thread for it meanwhile."""
+"""The maximum number of threads waiting for one engine. Each occupies a helper thread while it waits."""
 
 
 class ThreadTurns:
-    """The thread that has its turn. `uses` are the calls under way in the thread that has it."""
+    """A reentrant FIFO lock owned by a thread. `_uses` counts the active calls in the owning thread."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -30,13 +30,13 @@ class ThreadTurns:
 
     @asynccontextmanager
     async def turn(self) -> AsyncGenerator[None]:
-        """Waits until no other thread uses the engine, and has others wait then. Raises UserError where too many do."""
-        mine = self._enter(get_ident())
-        if mine is not None:
+        """Wait for the lock and hold it. Raise UserError if too many threads are already waiting."""
+        granted = self._enter(get_ident())
+        if granted is not None:
             try:
-                await anyio.to_thread.run_sync(mine.wait, abandon_on_cancel=True)
+                await anyio.to_thread.run_sync(granted.wait, abandon_on_cancel=True)
             except BaseException:
-                self._give_up(mine)
+                self._give_up(granted)
                 raise
         try:
             yield
@@ -44,19 +44,23 @@ class ThreadTurns:
             self._leave()
 
     def check(self) -> None:
-        """Raises UserError while another thread uses the engine: what it does there cannot be changed from here."""
+        """Raise UserError if another thread holds the lock, since its executions cannot be controlled from this
+        thread.
+        """
         if self._uses and self._owner != get_ident():
             raise UserError(
-                "another thread uses this engine now, and its executions belong to the event loop there",
-                "call it from that loop, for instance by anyio.from_thread.run",
+                "another thread is using this engine, and its executions belong to that thread's event loop",
+                "make the call from that event loop, for example with anyio.from_thread.run",
             )
 
     def _enter(self, thread: int) -> Event | None:
-        """Enters, or returns the event to wait for; None where it is this thread's turn."""
+        """Acquire the lock and return None, or return an event that is set when the lock is granted."""
         with self._lock:
             if self._uses and self._owner != thread:
                 if len(self._waiting) >= WAITING_MAX:
-                    raise UserError(f"{WAITING_MAX} threads wait for this engine", "use one engine for each process")
+                    raise UserError(
+                        f"{WAITING_MAX} threads are already waiting for this engine", "use one engine per process"
+                    )
                 self._waiting.append((thread, event := Event()))
                 return event
             self._owner = thread
@@ -72,11 +76,11 @@ class ThreadTurns:
                 event.set()
 
     def _give_up(self, event: Event) -> None:
-        """Takes a cancelled waiter out, which may just have been given the turn."""
+        """Remove a cancelled waiter, releasing the lock if it had just been granted."""
         with self._lock:
-            given = event.is_set()
-            if not given:
-                self._waiting = deque(each for each in self._waiting if each[1] is not event)
-                event.set()  # ends the thread that waits
-        if given:
+            granted = event.is_set()
+            if not granted:
+                self._waiting = deque(waiter for waiter in self._waiting if waiter[1] is not event)
+                event.set()  # unblocks the helper thread
+        if granted:
             self._leave()

@@ -1,4 +1,4 @@
-"""A function with `@workflow`: records its steps, and executes, plans, submits or registers what they make."""
+"""The wrapper that `@workflow` returns, which records a workflow and runs, plans, submits or registers it."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -24,16 +24,21 @@ Rest = ParamSpec("Rest")
 
 
 class WorkflowFunction(Generic[P, R]):
-    """A workflow as a function: calling it executes it here and returns what it returned."""
+    """A function decorated with `@workflow`. Calling it runs the workflow in this process and returns its result."""
 
     def __init__(
-        self, fn: Callable[P, R], id_: str, name: str, words: Mapping[str, Any], owner: tuple[object, ...] = ()
+        self,
+        fn: Callable[P, R],
+        id_: str,
+        name: str,
+        workflow_options: Mapping[str, Any],
+        owner: tuple[object, ...] = (),
     ) -> None:
         update_wrapper(cast("Callable[..., Any]", self), fn)
         self.fn = fn
         self.id = id_
         self._name = name
-        self._words = words
+        self._words = workflow_options
         self._owner = owner
         self._store: str | os.PathLike[str] | None = None
         self._key: Key | None = None
@@ -49,7 +54,7 @@ class WorkflowFunction(Generic[P, R]):
         self: "WorkflowFunction[Concatenate[Any, Rest], R]", owner: object, kind: type | None = None
     ) -> "WorkflowFunction[Rest, R]": ...
     def __get__(self, owner: object | None, kind: type | None = None) -> "WorkflowFunction[..., R]":
-        """The workflow of a method's object, which is its first argument."""
+        """Bind the workflow to an instance when it is used as a method."""
         if owner is None:
             return self
         bound = copy(self)
@@ -59,21 +64,21 @@ class WorkflowFunction(Generic[P, R]):
     def options(
         self, *, store: "str | os.PathLike[str] | None" = None, key: "Key | None" = None, retry: bool = False
     ) -> "WorkflowFunction[P, R]":
-        """Returns the workflow, kept in the file `store`: `etl.options(store="etl.db", key=day)(day)`.
+        """Return a copy that persists its executions in the file `store`: `etl.options(store="etl.db", key=day)(day)`.
 
-        The same `key` again goes on where it was interrupted, or gives its result; with `retry` what had failed runs
-        again. See `WorkflowEngine.execute_workflow`.
+        Calling it again with the same `key` resumes an interrupted execution or returns the stored result. With
+        `retry`, failed steps run again. See `WorkflowEngine.execute_workflow`.
         """
-        kept = copy(self)
-        kept._store, kept._key, kept._retry = store, key, retry
-        return kept
+        configured = copy(self)
+        configured._store, configured._key, configured._retry = store, key, retry
+        return configured
 
     def build(self, *args: P.args, **kwargs: P.kwargs) -> Workflow:
-        """The workflow that these arguments make; nothing runs."""
+        """Build the Workflow for these arguments without running it."""
         return self._built(args, kwargs)[0]
 
     def plan(self, *args: P.args, **kwargs: P.kwargs) -> "ExecutionPlan":
-        """Plans an execution without starting it. Raises InvalidWorkflow."""
+        """Return the execution plan for these arguments without running it. Raise InvalidWorkflow."""
         from coterie.engine.engine import WorkflowEngine
 
         engine = WorkflowEngine()
@@ -83,10 +88,10 @@ class WorkflowFunction(Generic[P, R]):
             engine.close()
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Executes it in this process, and returns what the function returned, with results for handles.
+        """Run the workflow in this process and return the function's return value, with handles replaced by results.
 
-        In another workflow function it adds its steps to that one. Raises WorkflowFailed. Not for use inside of an
-        event loop, as notebooks and web frameworks have it: `await etl.execute(...)` there.
+        Inside another workflow function, add the steps to that workflow instead. Raise WorkflowFailed if it fails. In a
+        running event loop, as in notebooks and web frameworks, use `await etl.execute(...)`.
         """
         if RECORDING.get() is not None:
             return self._steps(args, kwargs)
@@ -98,8 +103,8 @@ class WorkflowFunction(Generic[P, R]):
 
         if _in_event_loop():
             raise RuntimeError(
-                "an event loop runs here already, as in notebooks and web frameworks: "
-                f"await {self.fn.__name__}.execute(...) in place of {self.fn.__name__}(...)"
+                "an event loop is already running, as in notebooks and web frameworks: use await "
+                f"{self.fn.__name__}.execute(...) instead of {self.fn.__name__}(...)"
             )
         built, returned = self._built(args, kwargs)
 
@@ -110,22 +115,25 @@ class WorkflowFunction(Generic[P, R]):
 
         try:
             return anyio.run(execute)
-        except (WorkflowFailed, UserError, KeyboardInterrupt) as ended:
-            raise ended.with_traceback(None) from None  # a dozen frames of the loop would stand before what it says
+        except (WorkflowFailed, UserError, KeyboardInterrupt) as error:
+            raise error.with_traceback(None) from None  # hide a dozen irrelevant event loop frames
 
     async def execute(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Runs the workflow inside of an event loop. Raises WorkflowFailed."""
+        """Run the workflow in the current event loop and return its result. Raise WorkflowFailed if it fails."""
         return await self._executed(*self._built(args, kwargs))
 
     async def execute_on(self, engine: "WorkflowEngine", *args: P.args, **kwargs: P.kwargs) -> R:
-        """Executes it on an engine that you made: with a store, limits, observers. Raises WorkflowFailed."""
+        """Run the workflow on `engine`, with its store, limits and observers. Raise WorkflowFailed if it fails."""
         return await self._executed_on(engine, *self._built(args, kwargs))
 
     async def _executed(self, built: Workflow, returned: Any) -> R:
         from coterie.engine.engine import WorkflowEngine
 
         if self._key is not None and self._store is None:
-            raise UserError("a key needs a store: nothing else is kept", 'write options(store="etl.db", key=...)')
+            raise UserError(
+                "a key requires a store, because nothing is persisted without one",
+                'write options(store="etl.db", key=...)',
+            )
         engine = WorkflowEngine(store=self._store)
         try:
             return await self._executed_on(engine, built, returned)
@@ -138,9 +146,9 @@ class WorkflowFunction(Generic[P, R]):
         return cast("R", _resolved(returned, result))
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> "Execution":
-        """Hands it to the daemon of this machine; `etl.submit(...).result()` waits for what it returns, as JSON.
+        """Submit the workflow to the local daemon. `etl.submit(...).result()` waits for its return value, as JSON.
 
-        See `coterie.Client` for more ways. Raises DaemonNotRunning.
+        See `coterie.Client` for more options. Raise DaemonNotRunning if there is no daemon.
         """
         from coterie import Client, Execution
 
@@ -149,10 +157,10 @@ class WorkflowFunction(Generic[P, R]):
         return Execution(client.calls, client.submit(built).document, partial(_resolved, returned))
 
     def register(self, name: str, **schedule: "Unpack[ScheduleOptions]") -> dict[str, Any]:
-        """Has the daemon of this machine run it by a schedule: `etl.register("nightly", cron="0 3 * * *")`.
+        """Schedule the workflow on the local daemon: `etl.register("nightly", cron="0 3 * * *")`.
 
-        `timezone`, `runs_on`, `python`, `env`, `missed` and `overlap` are as for `coterie.Client.register`, which is
-        also for workflows with arguments. Raises DaemonNotRunning, UserError.
+        For `timezone`, `runs_on`, `python`, `env`, `missed` and `overlap`, see `coterie.Client.register`. Use that
+        method for workflows that take arguments. Raise DaemonNotRunning or UserError.
         """
         from coterie import Client
 
@@ -161,7 +169,7 @@ class WorkflowFunction(Generic[P, R]):
         except TypeError as error:
             hint = f"Client().register({name!r}, {self.fn.__name__}.build(...), cron=...)"
             raise UserError(
-                f"{self.fn.__name__} cannot start by itself: {error}", f"give it arguments: {hint}"
+                f"cannot schedule {self.fn.__name__} without arguments: {error}", f"provide them with {hint}"
             ) from None
         build: Callable[..., Workflow] = self.build
         return Client().register(name, build(), **schedule)
@@ -176,28 +184,28 @@ class WorkflowFunction(Generic[P, R]):
             RECORDING.reset(token)
 
     def _steps(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
-        """Adds its steps to the workflow that is being recorded."""
-        own = [*self._words, *(["store"] if self._store else [])]
-        if own:
+        """Add this workflow's steps to the workflow that is being recorded."""
+        option_names = [*self._words, *(["store"] if self._store else [])]
+        if option_names:
             raise UserError(
-                f"{self.id} has options of its own ({', '.join(own)}), which do not hold within another workflow",
-                "call it in a task, or leave them out",
+                f"{self.id} has options ({', '.join(option_names)}) that do not apply inside another workflow",
+                "call it from a task, or remove the options",
             )
         return self._recorded(args, kwargs)
 
     def _recorded(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
-        plain: Callable[..., R] = self.fn
-        return plain(*self._owner, *args, **kwargs)
+        function: Callable[..., R] = self.fn
+        return function(*self._owner, *args, **kwargs)
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            known = ", ".join(each for each in vars(WorkflowFunction) if not each.startswith("_"))
-            raise AttributeError(f"a workflow has no {name!r}: it has {known}", name=name, obj=self)
+            attributes = ", ".join(attribute for attribute in vars(WorkflowFunction) if not attribute.startswith("_"))
+            raise AttributeError(f"a workflow has no attribute {name!r}; available: {attributes}", name=name, obj=self)
 
 
 def _resolved(value: Any, result: "WorkflowResult") -> Any:
-    """`value` with what its handles stand for."""
+    """Return `value` with its handles replaced by the step results in `result`."""
     return resolved(value, lambda handle: result.results.get(handle.step))
 
 

@@ -1,1 +1,1 @@
-"""Decides which steps may start: limits, priorities and fairness over all executions of an engine. No I/O, no clock."""
+"""Admission control: limits, priorities and fair sharing across the executions of an engine. No I/O or clock access."""

@@ -1,4 +1,4 @@
-"""Decides which of the steps that could start may start now: once for all executions of an engine. No clock, no I/O."""
+"""Admission control for the ready steps of all executions in an engine. No I/O or clock access."""
 
 import math
 from collections.abc import Mapping
@@ -11,32 +11,36 @@ from coterie.engine.admission.queues import Pool, StepRequest, Ticket
 __all__ = ["RESERVE_AFTER_S", "NeverFits", "StepAdmission", "StepRequest", "Ticket"]
 
 RESERVE_AFTER_S: Final = 30.0
-"""The time for which others may take of the resources that a request does not find free at its turn."""
+"""How long a request can be blocked on resources before they are reserved for it."""
 
 
 class StepAdmission:
-    """Limits: `max_running` steps at a time, `resources` that running steps share, one step at a time for each key,
-    and what `set_limit` says of single workflows and executions.
+    """The scheduler that decides which ready steps may start.
 
-    The order of those requests that these limits would let go:
-    1. The smaller whole number of `priority` (0 to 9) goes first. Requests of one number that ask for the same
-       resources are a pool; a pool of which none has started for `ageing_s` counts as one better for each such time. So
-       the last are served too, however much work is before them, and a long backlog does not age past what is urgent.
-    2. Of a pool the workflow goes first that has the fewest steps running, of a workflow the execution that has the
-       fewest, and among equals who was served longest ago: a run of three steps does not wait for the hundred thousand
-       that were submitted before.
-    3. Of an execution, the smaller `priority * ageing_s + since_s`.
+    The limits are `max_running` concurrent steps, the shared `resources`, one running step per key, and the
+    per-workflow and per-execution limits from `set_limit`.
 
-    A pool that finds too little free does not keep other pools waiting until RESERVE_AFTER_S have passed. From then on
-    those that come after it leave alone what its first request asks for, so that it is not overtaken for ever.
+    Requests within these limits are ordered as follows:
 
-    Every call costs O(log n) for n requests that wait, for each request that it admits, and besides O(1) for each pool
-    (see ASKS_MAX) and for each execution that waits for the very key that became free.
+    1. By the integer part of `priority` (0 to 9), lowest first. Requests with the same priority class and resources
+    form a pool. A pool gains one class for each `ageing_s` in which none of its requests has started. This prevents
+    starvation without letting a long backlog overtake urgent work.
+
+    2. Within a pool, by the workflow with the fewest running steps, then by the execution with the fewest. Ties go to
+    the least recently served, so a three-step execution does not wait behind 100,000 earlier steps.
+
+    3. Within an execution, by `priority * ageing_s + since_s`.
+
+    A pool that is blocked on resources does not delay other pools for the first RESERVE_AFTER_S. After that, the
+    resources of its first request are reserved against lower-ranked pools, so that it cannot starve.
+
+    With n waiting requests, a call costs O(log n) per admitted request, plus O(1) per pool (see EXACT_POOLS_MAX) and
+    per execution that waits for a key that was just released.
     """
 
     def __init__(self, max_running: int, resources: Mapping[str, float] | None = None, ageing_s: float = 60.0) -> None:
         if max_running < 1 or not (math.isfinite(ageing_s) and ageing_s > 0):
-            raise ValueError(f"max_running and ageing_s must be above 0, and are {max_running} and {ageing_s}")
+            raise ValueError(f"max_running and ageing_s must be positive, got {max_running} and {ageing_s}")
         self.max_running = max_running
         self._ageing_s = ageing_s
         self._capacity = Capacity(resources or {})
@@ -49,26 +53,29 @@ class StepAdmission:
 
     @property
     def running(self) -> int:
-        """The number of requests that were admitted and not released."""
+        """The number of admitted requests that have not been released."""
         return len(self._running)
 
     @property
     def waiting(self) -> int:
-        """The number of requests that were offered and neither admitted nor withdrawn."""
+        """The number of queued requests."""
         return len(self._waiting)
 
     @property
     def used(self) -> Mapping[str, float]:
-        """The amount of each resource that running steps take."""
+        """The amount of each resource held by running steps."""
         return self._capacity.taken
 
-    # --- what could start ---
+    # --- queueing and admission ---
 
     def offer(self, request: StepRequest) -> None:
-        """Puts a request into its queue. Raises NeverFits if it asks for too much, ValueError if it is in already."""
+        """Queue a request.
+
+        Raise RequestExceedsCapacity if it can never be satisfied, or ValueError if it is already queued or running.
+        """
         ticket = request.ticket
         if ticket in self._waiting or ticket in self._running:
-            raise ValueError(f"{_named(request)} is offered a second time")
+            raise ValueError(f"{_named(request)} is already queued or running")
         if request.resources:
             self._capacity.check(request.resources)
         self._offered += 1
@@ -88,11 +95,11 @@ class StepAdmission:
             lane.push(request)
 
     def waits(self, ticket: Ticket) -> bool:
-        """Was it offered, and neither admitted nor withdrawn?"""
+        """Return whether the request is queued."""
         return ticket in self._waiting
 
     def withdraw(self, ticket: Ticket) -> bool:
-        """Takes a request out of its queue; False if it did not wait."""
+        """Remove a request from its queue. Return False if it was not queued."""
         request = self._waiting.pop(ticket, None)
         if request is None:
             return False
@@ -106,7 +113,7 @@ class StepAdmission:
         return True
 
     def admit(self, now_s: float) -> list[StepRequest]:
-        """All that may start now, in their order; they count as running until they are released."""
+        """Return the requests that may start now, in order. They count as running until released."""
         admitted: list[StepRequest] = []
         running, max_running = self._running, self.max_running
         while len(running) < max_running and (request := self._next(now_s)) is not None:
@@ -115,7 +122,7 @@ class StepAdmission:
         return admitted
 
     def release(self, ticket: Ticket) -> None:
-        """Gives back the resources of a step that ended. Raises KeyError if it was not admitted."""
+        """Release the resources and key of a finished step. Raise KeyError if it was not admitted."""
         request = self._running.pop(ticket)
         if request.resources:
             self._capacity.give_back(request.resources)
@@ -126,29 +133,29 @@ class StepAdmission:
             key.release()
             self._tidy(key)
 
-    # --- limits of single workflows and executions ---
+    # --- per-workflow and per-execution limits ---
 
     def set_limit(self, name: str, max_parallel: int) -> None:
-        """Limits the steps at a time of the workflow or execution of that id; 0 lifts the limit."""
+        """Limit the concurrent steps of the workflow or execution with ID `name`. 0 removes the limit."""
         self._accounts.set_limit(name, max_parallel)
 
     def pause(self, name: str) -> None:
-        """Lets nothing of the workflow or execution of that id start until `resume`; what is running is not touched."""
+        """Stop admitting steps of a workflow or execution until `resume`. Running steps are unaffected."""
         self._accounts.set_paused(name, True)
 
     def resume(self, name: str) -> None:
-        """The end of `pause`."""
+        """Resume admitting steps of a paused workflow or execution."""
         self._accounts.set_paused(name, False)
 
     def forget(self, name: str) -> None:
-        """The execution of that id has ended: what was set for it goes."""
+        """Clear the limit and paused state of a finished execution."""
         self._accounts.set_limit(name, 0)
         self._accounts.set_paused(name, False)
 
-    # --- why something waits ---
+    # --- wait reasons ---
 
     def why(self, ticket: Ticket) -> str:
-        """Explains to people why the request does not start; "" if it does not wait. As of the last `admit`."""
+        """Return why the request is waiting as of the last `admit`, or "" if it is not queued."""
         request = self._waiting.get(ticket)
         if request is None:
             return ""
@@ -157,9 +164,12 @@ class StepAdmission:
     def _why_account(self, request: StepRequest) -> str:
         for kind, account in (("run", request.lane.account), ("workflow", request.lane.share.account)):
             if account.paused:
-                return f"waits because {kind} {account.name} is paused"
+                return f"waiting because {kind} {account.name} is paused"
             if not account.open:
-                return f"waits for {kind} limit {account.max_running}: {account.running} steps of {account.name} run"
+                return (
+                    f"waiting for the {kind} limit of {account.max_running}: {account.name} has {account.running} "
+                    "steps running"
+                )
         return ""
 
     def _why_key(self, request: StepRequest) -> str:
@@ -167,38 +177,42 @@ class StepAdmission:
         if key is None:
             return ""
         if key.holder is not None:
-            return f"waits for key {request.key!r}: held by {_named(key.holder)}"
+            return f"waiting for key {request.key!r}: held by {_named(key.holder)}"
         first = key.queues[request.execution].candidate
-        return "" if first is None or first is request else f"waits for key {request.key!r}: {_named(first)} goes first"
+        return "" if first is None or first is request else f"waiting for key {request.key!r}: {_named(first)} is next"
 
     def _why_resources(self, request: StepRequest) -> str:
-        asked, ahead, after = request.resources or {}, request.lane.pool.kept_for, ""
-        name = self._capacity.lacking(asked)
+        requested, ahead, reservation_note = request.resources or {}, request.lane.pool.kept_for, ""
+        name = self._capacity.lacking(requested)
         if name is None and ahead is not None and ahead.ticket in self._waiting:
-            name = self._capacity.lacking(asked, ahead.resources)
-            after = f" but kept for {_named(ahead)}, which waits longer"
+            name = self._capacity.lacking(requested, ahead.resources)
+            reservation_note = f" but reserved for {_named(ahead)}, which has waited longer"
         if name is None:
             return ""
         free, total = shown(name, self._capacity.free(name)), shown(name, self._capacity.total[name])
-        return f"waits for {name}: asks {shown(name, asked[name])} of {total}, {free} is free{after}"
+        return (
+            f"waiting for {name}: requested {shown(name, requested[name])} of {total}, {free} is free{reservation_note}"
+        )
 
     def _why_room(self) -> str:
         if len(self._running) < self.max_running:
-            return "waits for its turn"
-        return f"waits for room: {len(self._running)} of {self.max_running} steps run"
+            return "waiting in the queue"
+        return f"waiting for a free slot: {len(self._running)} of {self.max_running} steps running"
 
-    # --- the order ---
+    # --- ordering ---
 
     def _next(self, now_s: float) -> StepRequest | None:
-        firsts: list[StepRequest] = []
+        candidates: list[StepRequest] = []
         for pool in self._accounts.pools.values():
             if pool.shares.size and (first := self._first(pool)) is not None:
-                firsts.append(first)
+                candidates.append(first)
         self._reserved = None
-        if len(firsts) < 2:  # as most often: there is nothing to choose, nor anybody to keep anything for
-            return firsts[0] if firsts and self._finds_resources(firsts[0], now_s) else None
-        self._reserved = self._longest_blocked(firsts, now_s)
-        ranked = [(self._rank(request, now_s), request) for request in firsts if self._finds_resources(request, now_s)]
+        if len(candidates) < 2:  # common case: no choice to make and no reservation needed
+            return candidates[0] if candidates and self._finds_resources(candidates[0], now_s) else None
+        self._reserved = self._longest_blocked(candidates, now_s)
+        ranked = [
+            (self._rank(request, now_s), request) for request in candidates if self._finds_resources(request, now_s)
+        ]
         return min(ranked, key=itemgetter(0))[1] if ranked else None
 
     def _rank(self, request: StepRequest, now_s: float) -> tuple[int, bool, int, float]:
@@ -210,11 +224,11 @@ class StepAdmission:
             share.pool.served_s,
         )
 
-    def _longest_blocked(self, firsts: list[StepRequest], now_s: float) -> StepRequest | None:
-        """The request for which resources are kept, if there is one."""
+    def _longest_blocked(self, candidates: list[StepRequest], now_s: float) -> StepRequest | None:
+        """Return the request to reserve resources for, if any."""
         blocked = [
             (pool.level(now_s, self._ageing_s), pool.blocked_s, request)
-            for request in firsts
+            for request in candidates
             if (pool := request.lane.pool).blocked_s is not None and now_s - pool.blocked_s >= RESERVE_AFTER_S
         ]
         return min(blocked, key=itemgetter(0, 1))[2] if blocked else None
@@ -234,12 +248,12 @@ class StepAdmission:
         ):
             return True
         if pool.level(now_s, self._ageing_s) < reserved.lane.pool.level(now_s, self._ageing_s):
-            return True  # it goes first anyway
+            return True  # this pool outranks the reservation
         pool.blocked(now_s, reserved)
         return False
 
     def _first(self, pool: Pool) -> StepRequest | None:
-        """Picks the next request of a pool. Those that find their key held leave it until that is free."""
+        """Return the next request of a pool, parking any whose key is held."""
         while pool.shares.size:
             request = pool.shares.first().lanes.first().queue.first()
             if not request.key or self._keys[request.key].holder is None:

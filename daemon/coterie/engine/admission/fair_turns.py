@@ -1,4 +1,4 @@
-"""Fair turns among members that share something: the one that has least of it goes first."""
+"""A fair-share queue that serves the member with the fewest running steps first."""
 
 from collections import OrderedDict
 from heapq import heappop, heappush
@@ -6,14 +6,14 @@ from typing import Final, Generic, Protocol, TypeVar
 
 
 class HasRunning(Protocol):
-    """Knows how much its members have."""
+    """An object that counts its running steps."""
 
     @property
     def running(self) -> int: ...
 
 
 class TurnTaker(Protocol):
-    """Takes turns, by what its account has running."""
+    """A queue member, ranked by the running steps of its account."""
 
     @property
     def account(self) -> HasRunning: ...
@@ -25,11 +25,11 @@ _NOWHERE: Final = -1
 
 
 class FairTurns(Generic[M]):
-    """The member with the fewest running goes first; among equals, the one that moved longest ago.
+    """A queue ordered by fewest running steps, with ties going to the least recently changed member.
 
-    Members with equally many running stand in one queue, and a heap knows the queues. Both are brought up to date only
-    when somebody asks and there is a choice: one member alone, the usual case, costs next to nothing. Every operation
-    is O(log n) or better, amortised. `size` is how many members there are.
+    Members with equal counts share a FIFO queue, and a heap orders those queues. Both are updated lazily, and only when
+    there are several members, so the common single-member case is nearly free. Every operation is amortized O(log n) or
+    better. `size` is the number of members.
     """
 
     __slots__ = ("_alone", "_members", "_moved", "_queues", "_ranks", "size")
@@ -37,25 +37,25 @@ class FairTurns(Generic[M]):
     def __init__(self) -> None:
         self.size = 0
         self._alone: M | None = None
-        # OrderedDict throughout: to find the first of a plain dict whose front was emptied is O(n).
-        self._members: OrderedDict[M, int] = OrderedDict()  # and in which queue each stands
+        # OrderedDict, because finding the first key of a plain dict is O(n) after many deletions at the front.
+        self._members: OrderedDict[M, int] = OrderedDict()  # member -> rank of its queue
         self._moved: dict[M, None] = {}
         self._queues: dict[int, OrderedDict[M, None]] = {}
         self._ranks: list[int] = []  # a heap of the keys of _queues
 
     def join(self, member: M) -> None:
-        """Lets a member take part from now on."""
+        """Add a member unless it is already present."""
         if member in self._members:
             return
         if self._alone is not None:
-            self._moved[self._alone] = None  # which was not noted while it was alone
+            self._moved[self._alone] = None  # changes are not tracked for a sole member
         self._alone = None if self.size else member
         self.size += 1
         self._members[member] = _NOWHERE
         self._moved[member] = None
 
     def leave(self, member: M) -> None:
-        """Removes a member, if it took part."""
+        """Remove a member if it is present."""
         rank = self._members.pop(member, None)
         if rank is None:
             return
@@ -66,12 +66,12 @@ class FairTurns(Generic[M]):
         self._alone = next(iter(self._members)) if self.size == 1 else None
 
     def moved(self, member: M) -> None:
-        """Notes that the running steps of a member changed. Need not be called while it is alone."""
+        """Record that a member's running count changed. Optional while there is only one member."""
         if member in self._members:
             self._moved[member] = None
 
     def first(self) -> M:
-        """The member whose turn it is. Raises IndexError when nobody takes part."""
+        """Return the next member to serve. Raise IndexError if the queue is empty."""
         if self._alone is not None:
             return self._alone
         for member in self._moved:
@@ -82,9 +82,9 @@ class FairTurns(Generic[M]):
         return next(iter(queue))
 
     def _queue_up(self, member: M) -> None:
-        before, rank = self._members[member], member.account.running
-        if before != _NOWHERE:
-            del self._queues[before][member]
+        old_rank, rank = self._members[member], member.account.running
+        if old_rank != _NOWHERE:
+            del self._queues[old_rank][member]
         queue = self._queues.get(rank)
         if queue is None:
             queue = self._queues[rank] = OrderedDict()

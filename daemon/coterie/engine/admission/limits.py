@@ -1,6 +1,6 @@
-"""The limits that keep a step from starting: those of workflows and executions, the engine's resources, and keys.
+"""Admission limits: per-workflow and per-execution concurrency, engine resources, and keys.
 
-Steps with one key run one at a time.
+Steps that share a key run one at a time.
 """
 
 import math
@@ -20,20 +20,22 @@ from coterie.engine.admission.queues import (
 from coterie_protocols.errors import UserError
 
 ASKS_MAX: Final = 32
-"""The pools for one set of resources each; beyond, sets of like size stand in one queue."""
+"""The maximum number of pools for exact resource amounts. Beyond this, requests of similar size share a pool."""
 
 IDLE_MAX: Final = 64
-"""Executions with nothing running or waiting are kept, for most come again at once, but no more of them than of the
-others, plus this."""
+"""How far the number of cached idle executions may exceed the number of active ones.
+
+Idle executions are cached because most submit another step immediately.
+"""
 
 ROUNDING: Final = 1e-9
-"""The part of a whole resource by which sums of amounts such as 0.1 may miss it."""
+"""The tolerance for floating-point error in sums of amounts, as a fraction of the resource's total."""
 
 _BYTES: Final = frozenset({"memory", "disk"})
 
 
 class StepAccounts:
-    """Finds the lane of a request and keeps the limits that were set. `total` is what there is of each resource."""
+    """The registry of pools, accounts and configured limits. `total` is the capacity of each resource."""
 
     def __init__(self, total: Mapping[str, float]) -> None:
         self.pools: dict[PoolKey, Pool] = {}
@@ -44,10 +46,10 @@ class StepAccounts:
         self._paused: set[str] = set()
         self._sweep_at = IDLE_MAX
 
-    def lane(self, workflow: str, execution: str, priority: float, asked: Mapping[str, float] | None) -> Lane:
-        """Finds the queue for requests of that kind."""
+    def lane(self, workflow: str, execution: str, priority: float, requested: Mapping[str, float] | None) -> Lane:
+        """Return the lane for such a request, creating it if necessary."""
         class_ = priority_class(priority)
-        key = (class_, self._size(class_, asked) if asked else ())
+        key = (class_, self._size(class_, requested) if requested else ())
         account = self._executions.get(execution)
         if account is None:
             if len(self._executions) >= self._sweep_at:
@@ -59,7 +61,7 @@ class StepAccounts:
         return lane
 
     def set_limit(self, name: str, max_parallel: int) -> None:
-        """Sets the limit of the workflow or execution of that id; 0: none."""
+        """Set the concurrency limit of the workflow or execution with ID `name`. 0 means unlimited."""
         if max_parallel > 0:
             self._limits[name] = max_parallel
         else:
@@ -67,7 +69,7 @@ class StepAccounts:
         self._apply(name)
 
     def set_paused(self, name: str, paused: bool) -> None:
-        """Pauses the workflow or execution of that id, or lets it go on."""
+        """Pause or resume the workflow or execution with ID `name`."""
         (self._paused.add if paused else self._paused.discard)(name)
         self._apply(name)
 
@@ -91,15 +93,15 @@ class StepAccounts:
             share = account.places[key] = Share(account, pool)
         return share
 
-    def _size(self, class_: int, asked: Mapping[str, float]) -> tuple[tuple[str, float], ...]:
-        size = tuple(sorted((name, amount) for name, amount in asked.items() if amount))
+    def _size(self, class_: int, requested: Mapping[str, float]) -> tuple[tuple[str, float], ...]:
+        size = tuple(sorted((name, amount) for name, amount in requested.items() if amount))
         if (class_, size) in self.pools or len(self.pools) < ASKS_MAX:
             return size
-        # Halves, quarters, eighths ... of what there is. Less than nothing, so that it is never a true amount.
+        # Bucket by power-of-two fraction of the total. The offset keeps buckets distinct from real amounts.
         return tuple((name, math.frexp(amount / self._total[name])[1] - 2000.0) for name, amount in size)
 
     def _sweep(self) -> None:
-        """Forgets what has nothing running or waiting."""
+        """Drop accounts and pools that have no running or waiting requests."""
         self._executions = {
             name: account for name, account in self._executions.items() if account.running or account.waiting
         }
@@ -114,81 +116,81 @@ class StepAccounts:
 
 
 class NeverFits(UserError):
-    """A step asks for more of a resource than the engine has: it could never start."""
+    """A step requests more of a resource than the engine has, so it can never start."""
 
     code = "never-fits"
 
 
 class Capacity:
-    """The amount of each resource, and how much of it running steps have taken."""
+    """The total and allocated amount of each resource."""
 
     __slots__ = ("_takers", "taken", "total")
 
     def __init__(self, total: Mapping[str, float]) -> None:
         for name, amount in total.items():
             if not (math.isfinite(amount) and amount >= 0):
-                raise UserError(f"the engine cannot have {amount!r} of {name}", "amounts are numbers from 0 on")
+                raise UserError(f"invalid engine capacity for {name}: {amount!r}", "use a finite, non-negative number")
         self.total = dict(total)
         self.taken = dict.fromkeys(total, 0.0)
         self._takers = dict.fromkeys(total, 0)
 
-    def check(self, asked: Mapping[str, float]) -> None:
-        """Raises NeverFits for what could never be given, UserError for what is no amount."""
-        for name, amount in asked.items():
+    def check(self, requested: Mapping[str, float]) -> None:
+        """Raise RequestExceedsCapacity if the request can never be satisfied, or UserError if an amount is invalid."""
+        for name, amount in requested.items():
             if not (math.isfinite(amount) and amount >= 0):
-                raise UserError(f"a step cannot ask for {amount!r} of {name}", "amounts are numbers from 0 on")
+                raise UserError(f"invalid resource request for {name}: {amount!r}", "use a finite, non-negative number")
             total = self.total.get(name)
             if total is None and amount > 0:
-                has = ", ".join(sorted(self.total)) or "no resources at all"
+                available = ", ".join(sorted(self.total)) or "none"
                 raise NeverFits(
-                    f"a step asks for {name}, which this engine does not have",
-                    f"it has {has}: see EngineSettings(resources=...), and engine_resources of daemons",
+                    f"a step requests {name}, which this engine does not have",
+                    f"available resources: {available}; see EngineSettings(resources=...) or the daemon's "
+                    "engine_resources setting",
                 )
             if total is not None and amount > total:
                 raise NeverFits(
-                    f"a step asks for {shown(name, amount)} of {name}, and this engine has {shown(name, total)}",
-                    "ask for less, or give the engine more",
+                    f"a step requests {shown(name, amount)} of {name}, but this engine has only {shown(name, total)}",
+                    "request less, or increase the engine's resources",
                 )
 
     def free(self, name: str) -> float:
-        """The amount that is free."""
         return self.total.get(name, 0.0) - self.taken.get(name, 0.0)
 
-    def lacking(self, asked: Mapping[str, float], kept: Mapping[str, float] | None = None) -> str | None:
-        """The first resource of which less is free than asked for, when `kept` is left alone; None if all are there."""
-        for name, amount in asked.items():
+    def lacking(self, requested: Mapping[str, float], reserved: Mapping[str, float] | None = None) -> str | None:
+        """Return the first resource that cannot cover `requested` on top of `reserved`, or None."""
+        for name, amount in requested.items():
             if amount == 0.0:
                 continue
-            keep = 0.0 if kept is None else kept.get(name, 0.0)
-            if amount + keep > self.free(name) + ROUNDING * self.total[name]:
+            reserved_amount = 0.0 if reserved is None else reserved.get(name, 0.0)
+            if amount + reserved_amount > self.free(name) + ROUNDING * self.total[name]:
                 return name
         return None
 
-    def take(self, asked: Mapping[str, float]) -> None:
-        """Takes resources for a step that starts."""
-        for name, amount in asked.items():
+    def take(self, requested: Mapping[str, float]) -> None:
+        """Allocate resources to a starting step."""
+        for name, amount in requested.items():
             if amount:
                 self.taken[name] += amount
                 self._takers[name] += 1
 
-    def give_back(self, asked: Mapping[str, float]) -> None:
-        """Gives back the resources of a step that ended."""
-        for name, amount in asked.items():
+    def give_back(self, requested: Mapping[str, float]) -> None:
+        """Release the resources of a finished step."""
+        for name, amount in requested.items():
             if amount:
                 self._takers[name] -= 1
-                # Back to nothing exactly, or else rounding would add up for as long as the engine lives.
+                # Reset to exactly zero so that rounding errors do not accumulate.
                 self.taken[name] = self.taken[name] - amount if self._takers[name] else 0.0
 
 
 def shown(name: str, amount: float) -> str:
-    """An amount for people: memory and disk in GiB or MiB, others as they are."""
+    """Format an amount for display, using GiB or MiB for memory and disk."""
     if name not in _BYTES:
         return f"{amount:.6g}"
     return f"{amount / 2**30:.4g} GiB" if amount >= 2**30 else f"{amount / 2**20:.4g} MiB"
 
 
 class KeyQueue:
-    """The requests of one execution for one key. At most one, `candidate`, waits for its turn like any other."""
+    """One execution's requests for one key. Only `candidate` competes for admission."""
 
     __slots__ = ("candidate", "queue")
 
@@ -198,10 +200,10 @@ class KeyQueue:
 
 
 class Key:
-    """A key with its holder, and the executions that wait for it.
+    """A mutual exclusion key, with its holder and the executions waiting for it.
 
-    While the key is free each execution that waits for it has one candidate among those that wait for their turn, so
-    that turns decide who gets it, and no request is looked at again before the key is free again.
+    While the key is free, each waiting execution has one candidate in its lane, so normal fair sharing decides who gets
+    the key. Parked requests are not examined again until the key is released.
     """
 
     __slots__ = ("holder", "name", "queues")
@@ -213,22 +215,22 @@ class Key:
 
     @property
     def idle(self) -> bool:
-        """True if nobody holds the key and nobody waits for it."""
+        """Whether the key has no holder and no waiters."""
         return self.holder is None and not self.queues
 
     def offer(self, request: StepRequest) -> None:
-        """Lets a request wait for the key."""
+        """Queue a request for the key."""
         queue = self.queues.get(request.execution)
         if queue is None:
             queue = self.queues[request.execution] = KeyQueue()
-        sooner = queue.candidate
-        if sooner is not None and request.order < sooner.order:
-            self._park(queue, sooner)
+        candidate = queue.candidate
+        if candidate is not None and request.order < candidate.order:
+            self._park(queue, candidate)
         queue.queue.push(request)
         self._propose(queue)
 
     def withdraw(self, request: StepRequest) -> None:
-        """Takes out a request that waits no more."""
+        """Remove a waiting request."""
         queue = self.queues[request.execution]
         if queue.candidate is request:
             queue.candidate = None
@@ -239,20 +241,18 @@ class Key:
         self._tidy(request.execution, queue)
 
     def park(self, request: StepRequest) -> None:
-        """A candidate whose turn has come while another holds the key."""
+        """Move a candidate out of its lane because another request holds the key."""
         self._park(self.queues[request.execution], request)
 
     def take(self, request: StepRequest) -> None:
-        """A candidate, which waits no more, starts."""
-        queue = self.queues[request.execution] = self.queues.pop(
-            request.execution
-        )  # the others are before it next time
+        """Grant the key to a candidate that has been admitted."""
+        queue = self.queues[request.execution] = self.queues.pop(request.execution)  # move this execution to the back
         queue.candidate = None
         self.holder = request
         self._tidy(request.execution, queue)
 
     def release(self) -> None:
-        """Its holder ended: O(executions that wait for this key)."""
+        """Release the key. Takes O(executions waiting for it)."""
         self.holder = None
         for queue in self.queues.values():
             self._propose(queue)

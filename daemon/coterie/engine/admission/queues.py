@@ -1,4 +1,4 @@
-"""Queues of steps that ask to start: pools of like requests, in these the shares of workflows, in those the lanes."""
+"""Admission queues. A pool of similar requests has one share per workflow, and a share has one lane per execution."""
 
 from collections import deque
 from collections.abc import Mapping
@@ -9,24 +9,24 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from coterie.engine.admission.fair_turns import FairTurns
 
 GARBAGE_MAX: Final = 32
-"""A queue holds at most this many withdrawn requests more than requests that wait."""
+"""How far the withdrawn entries of a queue may outnumber its waiting requests before it is compacted."""
 
 Ticket = tuple[str, int]
-"""An execution and the position of a step in it."""
+"""An execution ID and the position of a step in that execution."""
 
 CLASSES: Final = 10
-"""Priorities from 0 to 9 are classes of their own; what is below or above belongs to the first or the last."""
+"""The number of priority classes. Priorities outside 0 to 9 are clamped."""
 
 PoolKey = tuple[int, tuple[tuple[str, float], ...]]
-"""A priority class and what is asked for, by name."""
+"""A priority class and the requested resources, sorted by name."""
 
 
 @dataclass(slots=True, eq=False)
 class StepRequest:
-    """A step that could start. Once offered it belongs to the Admission until it is released or withdrawn.
+    """A request to start a ready step. StepAdmission owns it from `offer` until it is released or withdrawn.
 
-    `priority`: lower is sooner. `since_s`: when it became ready, on the clock that `admit` is given.
-    `resources`: what it takes while it runs. Requests of one `key` run one at a time.
+    A lower `priority` runs first. `since_s` is when the step became ready, on the clock passed to `admit`. `resources`
+    are held while the step runs. Requests that share a `key` run one at a time.
     """
 
     ticket: Ticket
@@ -36,7 +36,7 @@ class StepRequest:
     since_s: float
     resources: Mapping[str, float] | None = None
     key: str = ""
-    # Filled in when it is offered: its place in the order, its lane, and the queue where it stands now.
+    # Set by `offer`: the sort key, the lane, and the queue that currently holds the request.
     order: float = field(init=False, repr=False)
     number: int = field(init=False, repr=False)
     lane: "Lane" = field(init=False, repr=False)
@@ -47,10 +47,10 @@ _Item = tuple[float, int, StepRequest]
 
 
 class RequestQueue:
-    """Requests by `order`, then by `number`.
+    """A priority queue of requests, ordered by `order` and then `number`.
 
-    Most come in order: those are appended to a queue, O(1), and only the others go to a heap. What is withdrawn stays
-    until it comes to the front, or until there is too much of it.
+    Most requests arrive in order and are appended to a deque in O(1); the others go to a heap. Withdrawn entries are
+    deleted lazily, when they reach the front or become too numerous.
     """
 
     __slots__ = ("_early", "_steady", "waiting")
@@ -61,7 +61,6 @@ class RequestQueue:
         self._early: list[_Item] = []
 
     def push(self, request: StepRequest) -> None:
-        """Puts a request into this queue."""
         item = (request.order, request.number, request)
         if not self._steady or self._steady[-1] < item:
             self._steady.append(item)
@@ -71,7 +70,7 @@ class RequestQueue:
         self.waiting += 1
 
     def first(self) -> StepRequest:
-        """The first that waits, which stays. Raises IndexError when none does."""
+        """Return the first waiting request without removing it. Raise IndexError if there is none."""
         early, steady = self._early, self._steady
         while steady and not self._waits(steady[0]):
             steady.popleft()
@@ -82,7 +81,7 @@ class RequestQueue:
         return (early[0] if early and (not steady or early[0] < steady[0]) else steady[0])[2]
 
     def take(self, first: StepRequest) -> None:
-        """Removes the request that `first` has just returned."""
+        """Remove the request that `peek` just returned."""
         if self._steady and self._steady[0][2] is first:
             self._steady.popleft()
         else:
@@ -91,7 +90,7 @@ class RequestQueue:
         first.queue = None
 
     def withdraw(self, request: StepRequest) -> None:
-        """Takes a request out of this queue."""
+        """Remove a request from any position in the queue."""
         request.queue = None
         self.waiting -= 1
         if len(self._steady) + len(self._early) > 2 * self.waiting + GARBAGE_MAX:
@@ -100,20 +99,20 @@ class RequestQueue:
             heapify(self._early)
 
     def _waits(self, item: _Item) -> bool:
-        # The number too: a request that was withdrawn here may have been offered anew.
+        # Compare the number too, because a withdrawn request may have been offered again.
         return item[2].queue is self and item[2].number == item[1]
 
 
 def priority_class(priority: float) -> int:
-    """The class of a priority."""
+    """Return the integer part of a priority, clamped to the valid classes."""
     return int(priority) if 0.0 <= priority < CLASSES else 0 if priority < 0.0 else CLASSES - 1
 
 
 class Pool:
-    """Requests of one priority class that ask for the same resources, so that none can go where the first cannot.
+    """Requests with the same priority class and resources. If the first cannot start, none can.
 
-    `served_s`: when the last of them started, or the first came. `blocked_s`: since when what they ask for has not been
-    free at their turn; `kept_for`: it is free, but left to that request.
+    `served_s` is when a request last started, or when the first one arrived. `blocked_s` is when the pool became
+    blocked on resources. `reserved_for` is the request for which those resources are reserved, if any.
     """
 
     __slots__ = ("blocked_s", "kept_for", "priority_class", "served_s", "shares", "waiting")
@@ -127,29 +126,29 @@ class Pool:
         self.kept_for: StepRequest | None = None
 
     def level(self, now_s: float, ageing_s: float) -> int:
-        """The priority class, less one for every `ageing_s` in which none of them has started."""
+        """Return the priority class minus one for each `ageing_s` since the pool was last served."""
         return self.priority_class - int(max(now_s - self.served_s, 0.0) / ageing_s)
 
     def served(self, now_s: float) -> None:
-        """One of them has started."""
+        """Record that one of the pool's requests started."""
         self.served_s = now_s
         self.blocked_s = None
 
-    def blocked(self, now_s: float, kept_for: StepRequest | None) -> None:
-        """Tells whether the first request asks for something that is taken, or kept for another."""
+    def blocked(self, now_s: float, reserved_for: StepRequest | None) -> None:
+        """Record that the resources of the first request are in use or reserved for another request."""
         if self.blocked_s is None:
             self.blocked_s = now_s
-        self.kept_for = kept_for
+        self.kept_for = reserved_for
 
 
 class QueuePlace(Protocol):
-    """A queue in which an account has requests, with the turns that it takes part in."""
+    """An account's entry in a pool: a share or a lane."""
 
     @property
     def turns(self) -> FairTurns[Any]: ...
 
     def refresh(self) -> None:
-        """Takes part in the turns while there is something that could go."""
+        """Join the fair-share queue if a request is eligible to start, otherwise leave it."""
         ...
 
 
@@ -157,9 +156,9 @@ P = TypeVar("P", bound=QueuePlace)
 
 
 class StepAccount(Generic[P]):
-    """A workflow or an execution: how many of its steps run and wait, and where they wait, by pool.
+    """The step counts and pool memberships of one workflow or execution.
 
-    `max_running` 0: it has no limit of its own. `paused`: nothing of it starts. `open`: neither keeps it from starting.
+    A `max_running` of 0 means unlimited. `open` is true if the account is neither paused nor at its limit.
     """
 
     __slots__ = ("max_running", "name", "open", "paused", "places", "running", "waiting")
@@ -174,35 +173,33 @@ class StepAccount(Generic[P]):
         self.places: dict[PoolKey, P] = {}
 
     def limit(self, max_running: int, paused: bool) -> None:
-        """Sets both."""
+        """Set the concurrency limit and the paused state."""
         self.max_running, self.paused = max_running, paused
         self._refresh()
 
     def started(self) -> None:
-        """One more runs."""
         self.running += 1
         self._moved()
 
     def ended(self) -> None:
-        """One less runs."""
         self.running -= 1
         self._moved()
 
     def _moved(self) -> None:
         if self.open != (not self.max_running or self.running < self.max_running):
             self._refresh()
-        for place in self.places.values():
-            if place.turns.size > 1:
-                place.turns.moved(place)
+        for membership in self.places.values():
+            if membership.turns.size > 1:
+                membership.turns.moved(membership)
 
     def _refresh(self) -> None:
         self.open = not self.paused and (self.max_running == 0 or self.running < self.max_running)
-        for place in self.places.values():
-            place.refresh()
+        for membership in self.places.values():
+            membership.refresh()
 
 
 class Share:
-    """One workflow in one pool."""
+    """One workflow's share of a pool."""
 
     __slots__ = ("account", "lanes", "pool", "turns")
 
@@ -213,7 +210,7 @@ class Share:
         self.lanes: FairTurns[Lane] = FairTurns()
 
     def refresh(self) -> None:
-        """Takes part in the turns of the pool while one of its lanes has something that could go."""
+        """Join the pool's fair-share queue if any lane has an eligible request, otherwise leave it."""
         if self.lanes.size and self.account.open:
             self.turns.join(self)
         else:
@@ -221,7 +218,7 @@ class Share:
 
 
 class Lane:
-    """One execution in one pool, and the queue of its requests there."""
+    """One execution's request queue in a pool."""
 
     __slots__ = ("account", "pool", "queue", "share", "turns")
 
@@ -233,18 +230,18 @@ class Lane:
         self.queue = RequestQueue()
 
     def refresh(self) -> None:
-        """Takes part in the turns of the share while one of its requests could go."""
+        """Join the share's fair-share queue if any request is eligible, otherwise leave it."""
         turns = self.turns
-        before = turns.size
+        old_size = turns.size
         if self.queue.waiting and self.account.open:
             turns.join(self)
         else:
             turns.leave(self)
-        if (before == 0) != (turns.size == 0):
+        if (old_size == 0) != (turns.size == 0):
             self.share.refresh()
 
     def push(self, request: StepRequest) -> None:
-        """Lets a request wait here for its turn."""
+        """Queue a request in this lane."""
         pool = self.pool
         if pool.waiting == 0:
             pool.served_s = request.since_s
@@ -254,12 +251,12 @@ class Lane:
             self.refresh()
 
     def withdraw(self, request: StepRequest) -> None:
-        """Takes out a request that waits no more."""
+        """Remove a waiting request."""
         self.queue.withdraw(request)
         self._left()
 
     def take(self, first: StepRequest) -> None:
-        """The first of the queue waits here no more."""
+        """Remove the first request, which has been admitted."""
         self.queue.take(first)
         self._left()
 

@@ -1,1 +1,1 @@
-"""Reads workflow files of the engine: `coterie: 1`, as YAML or JSON. Runs nothing."""
+"""Parsing and validation of engine workflow files (`coterie: 1`, in YAML or JSON)."""

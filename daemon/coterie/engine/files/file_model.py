@@ -1,7 +1,7 @@
-"""The shape of a workflow file, and a JSON Schema of it for editors.
+"""Pydantic models of a workflow file, and the JSON Schema for editors.
 
-The fields of a step's type stand beside those that all steps have. `python -m coterie.engine.files.file_model` writes
-the schema beside this file.
+Type-specific step fields appear at the same level as the common ones. `python -m coterie.engine.files.file_model`
+regenerates schema.json in this directory.
 """
 
 import json
@@ -29,111 +29,115 @@ _TEMPLATE: Final[Mapping[str, Json]] = {
 
 
 def _text_of(value: object) -> object:
-    """YAML reads `if: true` as a boolean."""
+    """Convert a boolean to a string, because YAML parses `if: true` as a boolean."""
     return str(value).lower() if isinstance(value, bool) else value
 
 
 class RetryFile(BaseModel):
-    """The rules by which a failed attempt is tried again."""
+    """The retry policy for failed attempts."""
 
     model_config = ConfigDict(extra="forbid")
 
-    max_attempts: StrictInt = Field(default=3, ge=1, description="How many tries there are, the first included.")
-    base_delay: Duration = Field(default=1.0, description="The bound of the first wait.")
-    max_delay: Duration = Field(default=60.0, description="The bound of all waits.")
-    exponential_base: Number = Field(default=2.0, ge=1, description="By what the bound grows with every failure.")
-    jitter: StrictBool = Field(default=True, description="Whether a wait is drawn from 0 to its bound.")
+    max_attempts: StrictInt = Field(default=3, ge=1, description="Maximum number of attempts, including the first.")
+    base_delay: Duration = Field(default=1.0, description="Upper bound of the delay before the first retry.")
+    max_delay: Duration = Field(default=60.0, description="Upper bound of every retry delay.")
+    exponential_base: Number = Field(default=2.0, ge=1, description="Factor by which the delay grows per failure.")
+    jitter: StrictBool = Field(default=True, description="Pick each delay at random between 0 and its bound.")
     retryable_errors: list[str] | None = Field(
-        default=None, description="The classes of errors, and names of exceptions, that are tried again."
+        default=None, description="Error classes and exception names that are retried."
     )
 
 
 class ResourcesFile(BaseModel):
-    """The amounts of the engine's resources that the step takes while it runs."""
+    """The engine resources that the step holds while it runs."""
 
     model_config = ConfigDict(extra="allow")
 
-    cpu: Number | None = Field(default=None, ge=0, description="Cores.")
+    cpu: Number | None = Field(default=None, ge=0, description="CPU cores.")
     memory: Size | None = Field(default=None, description="Memory: 512MB, 2GiB, or bytes.")
-    disk: Size | None = Field(default=None, description="Disk: 512MB, 2GiB, or bytes.")
+    disk: Size | None = Field(default=None, description="Disk space: 512MB, 2GiB, or bytes.")
 
     @model_validator(mode="after")
     def _amounts(self) -> "ResourcesFile":
         for name, amount in (self.model_extra or {}).items():
             if isinstance(amount, bool) or not isinstance(amount, int | float) or not 0 <= amount < math.inf:
-                raise ValueError(f"'{name}' should be an amount of 0 or more, not {amount!r}")
+                raise ValueError(f"'{name}' must be a non-negative number, not {amount!r}")
         return self
 
 
 class WorkFile(BaseModel):
-    """The keys that all pieces of work share: a step, the step of a map, a compensation."""
+    """The fields shared by steps, map children and compensations."""
 
     model_config = ConfigDict(extra="allow")
 
-    type: str = Field(description="What carries it out.")
-    name: str = Field(default="", description="What people are shown.")
-    timeout: PositiveDuration | None = Field(default=None, description="How long one try may take.")
-    total_timeout: PositiveDuration | None = Field(default=None, description="How long all tries together may take.")
-    retry: StrictInt | RetryFile | None = Field(default=None, description="Tries, or how they follow each other.")
+    type: str = Field(description="Step type.")
+    name: str = Field(default="", description="Display name.")
+    timeout: PositiveDuration | None = Field(default=None, description="Time limit for one attempt.")
+    total_timeout: PositiveDuration | None = Field(default=None, description="Time limit for all attempts together.")
+    retry: StrictInt | RetryFile | None = Field(default=None, description="Number of attempts, or a retry policy.")
 
 
 class ChildFile(WorkFile):
     """The step that a map runs for each item."""
 
-    queue_timeout: PositiveDuration | None = Field(default=None, description="How long it may wait for room.")
-    heartbeat_timeout: PositiveDuration | None = Field(default=None, description="How long it may be silent.")
-    priority: Priority = Field(default=PRIORITY_NORMAL, description="Lower is sooner.")
-    resources: ResourcesFile | None = Field(default=None, description="What it takes while it runs.")
+    queue_timeout: PositiveDuration | None = Field(default=None, description="Time limit for waiting in the queue.")
+    heartbeat_timeout: PositiveDuration | None = Field(default=None, description="Maximum time between heartbeats.")
+    priority: Priority = Field(default=PRIORITY_NORMAL, description="Lower values run first.")
+    resources: ResourcesFile | None = Field(default=None, description="Resources held while the step runs.")
     key: str = Field(default="", description="Steps with the same key run one at a time.")
-    continue_on_error: StrictBool = Field(default=False, description="Whether its failure counts as completed.")
+    continue_on_error: StrictBool = Field(default=False, description="Treat a failure of this step as completed.")
 
 
 class StepFile(ChildFile):
-    """One step."""
+    """A workflow step."""
 
-    needs: str | list[str] = Field(default_factory=list[str], description="The steps that must have ended before.")
+    needs: str | list[str] = Field(default_factory=list[str], description="Steps that must finish before this one.")
     if_: Annotated[str, BeforeValidator(_text_of)] = Field(
-        default="", alias="if", description="An expression; where it is false the step is skipped."
+        default="", alias="if", description="An expression. The step is skipped if it is false."
     )
-    merge: Merge = Field(default="none-failed", description="When a step with several needs runs.")
-    compensate: WorkFile | None = Field(default=None, description="Undoes the step when the run fails later.")
+    merge: Merge = Field(default="none-failed", description="Which outcomes of `needs` allow the step to run.")
+    compensate: WorkFile | None = Field(default=None, description="Action that undoes the step if the run fails later.")
 
 
 class InputFile(BaseModel):
-    """A value that the submitter gives."""
+    """An input provided by the submitter."""
 
     model_config = ConfigDict(extra="forbid")
 
     type: Literal["string", "number", "integer", "boolean", "object", "array"] = Field(
-        default="string", description="What it is."
+        default="string", description="Type of the value."
     )
-    required: StrictBool = Field(default=False, description="Whether it must be given.")
-    default: Any = Field(default=None, description="Its value where it is not given.")
-    description: str = Field(default="", description="What people are told of it.")
-    options: list[Any] = Field(default_factory=list[Any], description="All that it may be.")
+    required: StrictBool = Field(default=False, description="Whether the input must be provided.")
+    default: Any = Field(default=None, description="Value used if the input is omitted.")
+    description: str = Field(default="", description="Help text for the input.")
+    options: list[Any] = Field(default_factory=list[Any], description="Allowed values.")
 
 
 class WorkflowHead(BaseModel):
-    """A workflow without its steps."""
+    """The top-level fields of a workflow, excluding its steps."""
 
     model_config = ConfigDict(extra="forbid")
 
-    coterie: Literal[1] = Field(description="The version of the format.")
-    id: str | None = Field(default=None, description="By which it is known; the name of the file where it is left out.")
-    name: str = Field(default="", description="What people are shown.")
-    inputs: dict[str, InputFile | None] = Field(default_factory=dict[str, InputFile | None], description="Its inputs.")
-    variables: dict[str, Any] = Field(default_factory=dict[str, Any], description="Values that templates name as vars.")
-    max_parallel: StrictInt = Field(default=0, ge=0, description="How many steps run at a time; 0: the engine's limit.")
-    fail_fast: StrictBool = Field(default=False, description="Whether the first failure stops what runs.")
-    timeout: PositiveDuration | None = Field(default=None, description="How long a whole run may take.")
-    priority: Priority = Field(default=PRIORITY_NORMAL, description="Lower is sooner.")
-    outputs: dict[str, str] = Field(default_factory=dict[str, str], description="Templates, by the names of outputs.")
+    coterie: Literal[1] = Field(description="Version of the file format.")
+    id: str | None = Field(default=None, description="Workflow ID. Defaults to the file name.")
+    name: str = Field(default="", description="Display name.")
+    inputs: dict[str, InputFile | None] = Field(
+        default_factory=dict[str, InputFile | None], description="Input definitions, by name."
+    )
+    variables: dict[str, Any] = Field(
+        default_factory=dict[str, Any], description="Values available to templates as `vars`."
+    )
+    max_parallel: StrictInt = Field(default=0, ge=0, description="Maximum concurrent steps. 0 uses the engine's limit.")
+    fail_fast: StrictBool = Field(default=False, description="Cancel running steps on the first failure.")
+    timeout: PositiveDuration | None = Field(default=None, description="Time limit for the whole run.")
+    priority: Priority = Field(default=PRIORITY_NORMAL, description="Lower values run first.")
+    outputs: dict[str, str] = Field(default_factory=dict[str, str], description="Output templates, by name.")
 
 
 class WorkflowFile(WorkflowHead):
-    """A workflow of Coterie's engine."""
+    """A Coterie engine workflow."""
 
-    steps: dict[str, StepFile] = Field(min_length=1, description="The steps, by their ids.")
+    steps: dict[str, StepFile] = Field(min_length=1, description="The steps, by ID.")
 
 
 _KINDS: Final[Mapping[str, type[WorkFile]]] = {"Step": StepFile, "Child": ChildFile, "Compensation": WorkFile}
@@ -142,12 +146,12 @@ Schema = dict[str, Any]
 
 
 def file_schema(types: Iterable[str] = tuple(BUILT_IN)) -> Schema:
-    """The schema of a file whose steps are of those types, by default of the engine's own."""
+    """Build the JSON Schema of a workflow file with the given step types, by default the built-in ones."""
     return _SchemaBuilder(sorted(types)).build()
 
 
 def schema_text() -> str:
-    """The schema of the engine's own types as it is kept beside this file."""
+    """Return the contents of schema.json, which covers the built-in step types."""
     return json.dumps(file_schema(), indent=1, ensure_ascii=False) + "\n"
 
 
@@ -162,31 +166,31 @@ class _SchemaBuilder:
             self._definitions[kind] = {"oneOf": [self._step(model, type_) for type_ in self._types]}
         return {
             "$schema": SCHEMA_ID,
-            "title": "A workflow of Coterie's engine",
+            "title": "Coterie engine workflow",
             **{key: value for key, value in head.items() if key != "title"},
             "$defs": dict(sorted(self._definitions.items())),
         }
 
     def _schema_of(self, model: type[Any]) -> Schema:
-        """A model's own schema; what it refers to goes to the definitions."""
+        """Return a model's schema, moving the definitions that it references to the shared `$defs`."""
         schema = cast(Schema, _without_titles(model.model_json_schema(by_alias=True)))
         for name, definition in schema.pop("$defs", {}).items():
             if name in {kind.__name__ for kind in _KINDS.values()}:
                 continue
-            known = self._definitions.setdefault(name, definition)
-            if known != definition:
+            existing = self._definitions.setdefault(name, definition)
+            if existing != definition:
                 raise ValueError(f"two models are named {name}")
         return cast(Schema, _renamed(schema))
 
     def _step(self, model: type[WorkFile], type_: str) -> Schema:
         common = self._schema_of(model)["properties"]
-        own = self._schema_of(StepExecutorFactory.executor_class(type_).config_model)
+        type_schema = self._schema_of(StepExecutorFactory.executor_class(type_).config_model)
         raw = StepExecutorFactory.executor_class(type_).raw_fields
         properties: Schema = {
             **{name: self._shared("step", name, value) for name, value in common.items()},
             **{
                 name: self._shared(type_, name, value if name in raw else _or_template(value))
-                for name, value in own["properties"].items()
+                for name, value in type_schema["properties"].items()
             },
             "type": {"const": type_},
         }
@@ -198,24 +202,28 @@ class _SchemaBuilder:
             "title": type_,
             "type": "object",
             "properties": properties,
-            "required": ["type", *own.get("required", [])],
+            "required": ["type", *type_schema.get("required", [])],
             "additionalProperties": False,
         }
 
-    def _shared(self, of: str, name: str, value: Schema) -> Schema:
-        """A field is written once, whatever kinds of steps have it."""
-        key = f"{of}.{name}"
+    def _shared(self, owner: str, name: str, value: Schema) -> Schema:
+        """Define a field once for all kinds of step and return a reference to it."""
+        key = f"{owner}.{name}"
         self._definitions.setdefault(key, value)
         return {"$ref": f"#/$defs/{key}"}
 
 
 def _or_template(schema: Schema) -> Schema:
-    """Allows a template in the place of a value that is not text."""
+    """Extend a schema to accept a template in place of its value."""
     description = {"description": schema["description"]} if "description" in schema else {}
-    rest = {key: value for key, value in schema.items() if key != "description"}
-    anything = not rest.keys() - {"default"}
-    plain_text = rest.get("type") == "string" and not rest.keys() & {"enum", "pattern", "format", "const"}
-    return schema if anything or plain_text else {**description, "anyOf": [rest, {"$ref": "#/$defs/Template"}]}
+    constraints = {key: value for key, value in schema.items() if key != "description"}
+    accepts_anything = not constraints.keys() - {"default"}
+    plain_text = constraints.get("type") == "string" and not constraints.keys() & {"enum", "pattern", "format", "const"}
+    return (
+        schema
+        if accepts_anything or plain_text
+        else {**description, "anyOf": [constraints, {"$ref": "#/$defs/Template"}]}
+    )
 
 
 def _items(value: Json) -> list[Any]:
@@ -223,7 +231,7 @@ def _items(value: Json) -> list[Any]:
 
 
 def _renamed(value: Json) -> Json:
-    """References to the models of steps lead to the definitions by type."""
+    """Redirect references to step models to the per-type definitions."""
     if isinstance(value, dict):
         return {
             key: _NAMES.get(item, item) if key == "$ref" else _renamed(item)
@@ -236,7 +244,7 @@ _NAMES: Final = {f"#/$defs/{model.__name__}": f"#/$defs/{kind}" for kind, model 
 
 
 def _without_titles(value: Json, in_properties: bool = False) -> Json:
-    """pydantic titles every field with its own name; a property that is called `title` stays."""
+    """Remove the titles that pydantic adds to every field, but keep properties named `title`."""
     if isinstance(value, dict):
         return {
             key: _without_titles(item, key in ("properties", "$defs"))

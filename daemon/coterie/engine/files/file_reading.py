@@ -1,4 +1,4 @@
-"""One reading of one workflow file: its values are taken for what they must be, and every complaint is kept."""
+"""Validation of a workflow file that collects all problems instead of stopping at the first."""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar, cast
@@ -22,7 +22,7 @@ from coterie_protocols.workflow.model import Position
 VERSION: Final = 1
 
 Include = Callable[[str], WorkflowSpec | str]
-"""Reads the file that a `workflow` step names; a text says why that cannot be."""
+"""A loader for the file that a `workflow` step names. It returns the workflow or an error message."""
 
 Model = TypeVar("Model", bound=BaseModel)
 
@@ -31,41 +31,43 @@ _FIELDS: Final[Mapping[type[WorkFile], frozenset[str]]] = {
     model: frozenset(field_names(model)) for model in (StepFile, ChildFile, WorkFile)
 }
 _SOUND_CHILD: Final[Mapping[str, Json]] = {"type": "output", "config": {"values": {}}}
-"""Stands for the step of a map while the map itself is checked, where that step has been complained about."""
+"""A valid substitute for an invalid map child, so that the map step can be checked without duplicate errors."""
 
 
 Work = TypeVar("Work", bound=WorkFile)
 
 
 class FileReading:
-    """Reads a file into a workflow; `problems` is what is wrong with it."""
+    """A parser for one workflow file. `problems` holds the validation errors."""
 
     def __init__(self, text: FileText, id_: str, include: Include) -> None:
         self._text = text
         self._id = id_
         self._include = include
         self._places: Mapping[str, Position] = {}
-        self.problems: list[SpecProblem] = [SpecProblem(one.message, "", one.position) for one in text.problems]
+        self.problems: list[SpecProblem] = [
+            SpecProblem(problem.message, "", problem.position) for problem in text.problems
+        ]
 
     def read(self) -> WorkflowSpec | None:
-        """The workflow, or None where there are problems."""
+        """Return the workflow, or None if the file has problems."""
         value = self._text.value
         spec = self._workflow(cast(dict[str, Json], value)) if isinstance(value, dict) else None
         if spec is None and not self.problems:
-            self._complain((), f"a workflow file is a map, with 'coterie: {VERSION}' and 'steps'")
+            self._complain((), f"a workflow file must be a mapping with 'coterie: {VERSION}' and 'steps'")
         return None if self.problems else spec
 
-    # --- the file from its top ---
+    # --- top-level fields ---
 
     def _workflow(self, value: dict[str, Json]) -> WorkflowSpec | None:
         if value.get("coterie") != VERSION or isinstance(value.get("coterie"), bool):
             self._complain(("coterie",), _about_version(value.get("coterie")))
             return None
         steps: Any = value.get("steps")
-        rest = {name: one for name, one in value.items() if name != "steps"}
-        head = self._model(WorkflowHead, rest, (), _HEAD_FIELDS)
+        other_fields = {name: field_value for name, field_value in value.items() if name != "steps"}
+        head = self._model(WorkflowHead, other_fields, (), _HEAD_FIELDS)
         if not isinstance(steps, dict) or not steps:
-            self._complain(("steps",), "'steps' must be a map with a step in it at least")
+            self._complain(("steps",), "'steps' must be a mapping with at least one step")
             return None
         specs = self._steps(cast(dict[str, Json], steps))
         if head is None:
@@ -84,12 +86,12 @@ class FileReading:
         if declared.required and declared.default is not None:
             self._complain((*path, "default"), f"the input '{name}' is required, so its default is never used")
         values = [(("options", index), option) for index, option in enumerate(declared.options)]
-        given = [] if declared.default is None else [(("default",), declared.default)]
-        for where, value in (*values, *given):
+        defaults = [] if declared.default is None else [(("default",), declared.default)]
+        for subpath, value in (*values, *defaults):
             if schema_errors({"type": declared.type}, value):
-                self._complain((*path, *where), f"the input '{name}' must be of type {declared.type}, not {value!r}")
-        if given and declared.options and declared.default not in declared.options:
-            self._complain((*path, "default"), f"the default of the input '{name}' is not among its options")
+                self._complain((*path, *subpath), f"the input '{name}' must be of type {declared.type}, not {value!r}")
+        if defaults and declared.options and declared.default not in declared.options:
+            self._complain((*path, "default"), f"the default of the input '{name}' is not one of its options")
 
     def _plan(self, spec: WorkflowSpec) -> None:
         try:
@@ -111,54 +113,56 @@ class FileReading:
 
     def _steps(self, steps: dict[str, Json]) -> tuple[StepSpec, ...]:
         self._places = self._text.places(("steps",))
-        arms = self._arms(steps)
-        return tuple(self._step(id_, value, arms.get(id_, {})) for id_, value in steps.items())
+        branches = self._arms(steps)
+        return tuple(self._step(id_, value, branches.get(id_, {})) for id_, value in steps.items())
 
     def _arms(self, steps: dict[str, Json]) -> dict[str, dict[str, str]]:
-        """For each step that conditional steps name in a `then`: these steps, and the arm of each."""
-        arms: dict[str, dict[str, str]] = {}
+        """Map each step listed in a `then` to its conditional steps and the branch name in each."""
+        branches: dict[str, dict[str, str]] = {}
         for entry in then_entries(steps):
             path = ("steps", entry.chooser, "branches", entry.branch, "then", entry.index)
-            known = arms.setdefault(entry.step, {})
+            step_branches = branches.setdefault(entry.step, {})
             if entry.step not in steps:
                 hint = near(entry.step, steps)
                 self._complain(path, f"'then' names the step '{entry.step}', which does not exist{hint}")
-            elif known.setdefault(entry.chooser, entry.arm) != entry.arm:
-                other = known[entry.chooser]
-                self._complain(path, f"the step '{entry.step}' stands in the branch '{other}' already: it can have one")
-        return arms
+            elif step_branches.setdefault(entry.chooser, entry.arm) != entry.arm:
+                other = step_branches[entry.chooser]
+                self._complain(path, f"the step '{entry.step}' is already in branch '{other}' and cannot be in another")
+        return branches
 
-    def _step(self, id_: str, value: Json, arms: Mapping[str, str]) -> StepSpec:
-        """The step, or one that only has its id and its needs: these are checked whatever is wrong with the rest."""
+    def _step(self, id_: str, value: Json, branches: Mapping[str, str]) -> StepSpec:
+        """Parse a step. If it is invalid, return a stub with its ID and needs so that those are still checked."""
         path: Path = ("steps", id_)
         position = self._places.get(id_, Position(0, 0))
         file, config = self._work(StepFile, value, path, id_)
-        given = cast(dict[str, Json], value) if isinstance(value, dict) else {}
+        fields = cast(dict[str, Json], value) if isinstance(value, dict) else {}
         if file is None:
-            type_ = given.get("type")
-            file = StepFile(type=type_ if isinstance(type_, str) else "output", needs=_needs(given.get("needs")))
+            type_ = fields.get("type")
+            file = StepFile(type=type_ if isinstance(type_, str) else "output", needs=_needs(fields.get("needs")))
         elif problem := condition_problem(file.if_):
             self._complain((*path, "if"), problem)
         undo_config: Mapping[str, Json] = {}
         if file.compensate is not None:
-            undo, undo_config = self._work(WorkFile, given["compensate"], (*path, "compensate"), id_)
+            undo, undo_config = self._work(WorkFile, fields["compensate"], (*path, "compensate"), id_)
             file = file.model_copy(update={"compensate": undo})
         try:
-            return step_spec(id_, file, config, arms, position, undo_config)
+            return step_spec(id_, file, config, branches, position, undo_config)
         except BadRetryConfig as error:
             self._complain((*path, "retry"), error.message)
-            return step_spec(id_, file.model_copy(update={"retry": None}), config, arms, position, undo_config)
+            return step_spec(id_, file.model_copy(update={"retry": None}), config, branches, position, undo_config)
 
     def _work(self, model: type[Work], value: Json, path: Path, id_: str) -> tuple[Work | None, dict[str, Json]]:
-        """A step of some kind, and the fields that belong to its type: both are checked."""
+        """Validate a step, map child or compensation. Return its common fields and its type-specific config."""
         if not isinstance(value, dict):
-            self._complain(path, f"'{path[-1]}' must be a map with a 'type'")
+            self._complain(path, f"'{path[-1]}' must be a mapping with a 'type'")
             return None, {}
-        given = cast(dict[str, Json], value)
+        fields = cast(dict[str, Json], value)
         common = _FIELDS[model]
-        file = self._model(model, {name: one for name, one in given.items() if name in common}, path, common)
-        config = {name: one for name, one in given.items() if name not in common}
-        type_ = given.get("type")
+        file = self._model(
+            model, {name: field_value for name, field_value in fields.items() if name in common}, path, common
+        )
+        config = {name: field_value for name, field_value in fields.items() if name not in common}
+        type_ = fields.get("type")
         if isinstance(type_, str):
             config = self._config(type_, config, path, id_, common)
         return file, config
@@ -175,9 +179,9 @@ class FileReading:
         return config
 
     def _child(self, value: Json, path: Path) -> Mapping[str, Json]:
-        before = len(self.problems)
+        problem_count = len(self.problems)
         file, config = self._work(ChildFile, value, path, "child")
-        if file is None or len(self.problems) > before:
+        if file is None or len(self.problems) > problem_count:
             return _SOUND_CHILD
         try:
             return child_document(file, config)
@@ -186,28 +190,32 @@ class FileReading:
             return _SOUND_CHILD
 
     def _included(self, config: dict[str, Json], path: Path) -> dict[str, Json]:
-        """The configuration of a `workflow` step with the workflow itself in place of its file."""
-        rest = {name: one for name, one in config.items() if name != "file"}
-        found = self._include(config["file"])
-        if isinstance(found, WorkflowSpec):
-            return {**rest, "document": spec_to_json(found)}
-        for line in found.splitlines():
+        """Return the config of a `workflow` step with `file` replaced by the workflow that it contains."""
+        other_fields = {name: field_value for name, field_value in config.items() if name != "file"}
+        included = self._include(config["file"])
+        if isinstance(included, WorkflowSpec):
+            return {**other_fields, "document": spec_to_json(included)}
+        for line in included.splitlines():
             self._complain((*path, "file"), line)
-        return {**rest, "document": {}}
+        return {**other_fields, "document": {}}
 
-    # --- complaints ---
+    # --- error reporting ---
 
-    def _model(self, model: type[Model], value: Mapping[str, Json], path: Path, known: Collection[str]) -> Model | None:
-        """The value as the model has it; what is wrong with it is told, and the rest taken."""
+    def _model(
+        self, model: type[Model], value: Mapping[str, Json], path: Path, known_fields: Collection[str]
+    ) -> Model | None:
+        """Validate `value` against `model`. Report invalid fields and build the model from the remaining ones."""
         try:
             return model.model_validate(value)
         except ValidationError as error:
-            problems = problems_of(error, value, known=known, skip_templates=False)
+            problems = problems_of(error, value, known=known_fields, skip_templates=False)
         for problem in problems:
             self._tell(problem, path)
-        wrong = {problem.path[0] for problem in problems if problem.path}
+        invalid_fields = {problem.path[0] for problem in problems if problem.path}
         try:
-            return model.model_validate({name: one for name, one in value.items() if name not in wrong})
+            return model.model_validate(
+                {name: field_value for name, field_value in value.items() if name not in invalid_fields}
+            )
         except ValidationError:
             return None
 
@@ -226,12 +234,12 @@ class FileReading:
         self.problems.append(SpecProblem(f"step '{step}': {message}" if step else message, step, position))
 
 
-def _about_version(given: Json) -> str:
-    if given == str(VERSION):
-        return f"the version is a number: write 'coterie: {VERSION}', without quotes"
-    if isinstance(given, int) and given > VERSION:
-        return f"this Coterie reads files of version {VERSION}, and not {given}: a newer one may"
-    return f"'coterie: {VERSION}' must be there: it is the version of the format"
+def _about_version(version: Json) -> str:
+    if version == str(VERSION):
+        return f"the version must be a number: write 'coterie: {VERSION}' without quotes"
+    if isinstance(version, int) and version > VERSION:
+        return f"unsupported file version {version}: this release reads version {VERSION}; try upgrading Coterie"
+    return f"missing or invalid format version: add 'coterie: {VERSION}'"
 
 
 def _needs(value: Json) -> list[str]:

@@ -1,4 +1,4 @@
-"""The text of a workflow file as plain values, and where in the text each of them stands."""
+"""The parsed values of a workflow file, with their source positions."""
 
 import json
 import math
@@ -20,10 +20,10 @@ Path = tuple[str | int, ...]
 
 
 class FileText:
-    """One file. `value` is what it holds; `problems` is why it could not be read, or what is wrong with its form.
+    """A parsed file. `value` is its content and `problems` holds its syntax errors.
 
-    JSON takes the fast way through the standard library; where something in it is wrong, it is read once more as the
-    YAML that it is, for the places.
+    JSON is parsed with the standard library for speed. If positions are needed for an error, it is parsed again as
+    YAML.
     """
 
     def __init__(self, text: str) -> None:
@@ -37,7 +37,7 @@ class FileText:
                 self.value = self._value(self._root)
 
     def position(self, path: Path, at_key: bool = False) -> Position:
-        """Finds the value at a path, or its key; of a path that does not exist, the deepest part that does."""
+        """Return the position of the value or key at `path`, or of its deepest existing ancestor."""
         node, position = self.node(()), START
         for index, part in enumerate(path):
             entry = _entry(node, part)
@@ -48,7 +48,7 @@ class FileText:
         return position if path else START
 
     def node(self, path: Path) -> Node:
-        """The node at the end of a path, or the deepest on the way there."""
+        """Return the node at `path`, or its deepest existing ancestor."""
         if self._root is None:
             self._root = read_yaml_untrusted(self.text)[0] or Scalar(None, "", None, 1, 1)
         node = self._root
@@ -60,7 +60,9 @@ class FileText:
         return node
 
     def fault_position(self, path: Path, otherwise: Position) -> Position:
-        """Finds the unreadable template or `if` in the text at a path; `otherwise` if all of it can be read."""
+        """Return the position of the first invalid template or `if` expression at `path`, or `otherwise` if there is
+        none.
+        """
         node, condition = self.node(path), path[-1] == "if"
         if not isinstance(node, Scalar) or not (condition or OPEN in node.text):
             return otherwise
@@ -75,16 +77,18 @@ class FileText:
             node,
             shapes.condition(ExpressionScope(CONTEXTS)) if condition else shapes.TEXT.within(ExpressionScope(CONTEXTS)),
         )
-        faults = [problem.position for problem in diagnostics.problems if problem.severity == "error"]
-        return faults[0] if faults else otherwise
+        error_positions = [problem.position for problem in diagnostics.problems if problem.severity == "error"]
+        return error_positions[0] if error_positions else otherwise
 
     def places(self, path: Path) -> dict[str, Position]:
-        """Finds the keys of the map at a path; none in JSON, whose places are not kept."""
+        """Return the positions of the keys of the mapping at `path`. Empty for JSON, which is parsed without
+        positions.
+        """
         node = self.node(path) if self._root is not None else None
         return {entry.key.text: entry.key.position for entry in node.entries} if isinstance(node, Mapping) else {}
 
     def _read_json(self) -> bool:
-        """False where it is not quite clean JSON: YAML's reader then says what is wrong and where."""
+        """Try to parse the text as strict JSON. On False, the YAML parser takes over and reports any errors."""
         if not self.text.lstrip("\ufeff \t\r\n").startswith("{") or len(self.text) > FILE_BYTES_MAX // 4:
             return False
         try:
@@ -98,17 +102,18 @@ class FileText:
         match node:
             case Scalar(value=value):
                 if isinstance(value, float) and not math.isfinite(value):
-                    self._complain(node, f"'{node.text}' cannot be kept as JSON")
+                    self._complain(node, f"'{node.text}' cannot be represented in JSON")
                 return value
             case Sequence(items=items):
                 return [self._value(item) for item in items]
             case Mapping(entries=entries):
-                found = {entry.key.text: self._value(entry.value) for entry in entries if not is_merge(entry)}
+                fields = {entry.key.text: self._value(entry.value) for entry in entries if not is_merge(entry)}
                 for entry in filter(is_merge, entries):
                     self._complain(entry.key, NO_MERGE)
                     merged = self._value(entry.value)
-                    found = {**merged, **found} if isinstance(merged, dict) else found  # else more would be told
-                return found
+                    # Merge anyway to avoid follow-up errors.
+                    fields = {**merged, **fields} if isinstance(merged, dict) else fields
+                return fields
 
     def _complain(self, node: Node, message: str) -> None:
         self.problems = (*self.problems, Problem(message, node.position))
@@ -116,8 +121,8 @@ class FileText:
 
 def _entry(node: Node, part: str | int) -> tuple[Position, Node] | None:
     if isinstance(node, Mapping):
-        found: MappingEntry | None = next((entry for entry in node.entries if entry.key.text == part), None)
-        return None if found is None else (found.key.position, found.value)
+        match: MappingEntry | None = next((entry for entry in node.entries if entry.key.text == part), None)
+        return None if match is None else (match.key.position, match.value)
     if isinstance(node, Sequence) and isinstance(part, int) and part < len(node.items):
         return node.items[part].position, node.items[part]
     return None
@@ -126,9 +131,9 @@ def _entry(node: Node, part: str | int) -> tuple[Position, Node] | None:
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) != len(pairs):
-        raise ValueError("a key is there twice")
+        raise ValueError("duplicate key")
     return result
 
 
 def _refuse(name: str) -> None:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")

@@ -1,4 +1,4 @@
-"""Reads a workflow file of the engine, and tells every problem with its file, line and column."""
+"""Loading of engine workflow files. Every problem is reported with its file, line and column."""
 
 import re
 from dataclasses import dataclass
@@ -13,38 +13,38 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
 INCLUDED_MAX: Final = 10
-"""The depth to which workflow files may include each other."""
+"""The maximum nesting depth of included workflow files."""
 
 _NO_ID: Final = re.compile(r"[^A-Za-z0-9_-]+")
 
 
 class UnreadableFile(UserError):
-    """There is no such file, or it is no text."""
+    """The file cannot be read or is not UTF-8 text."""
 
     code = "unreadable-file"
     exit_code = 66
 
 
 def read_workflow_file(path: Path, root: Path | None = None) -> WorkflowSpec:
-    """The workflow in a file. `workflow` steps may name other files, which become part of it.
+    """Read a workflow file, inlining the files that its `workflow` steps name.
 
-    These must lie within `root`, by default the folder of the file. Raises UnreadableFile, and InvalidSpec with every
-    problem at once.
+    Included files must be under `root`, which defaults to the file's directory. Raise UnreadableFile, or InvalidSpec
+    listing all problems.
     """
     return _read(path, str(path), _Included((), (root or path.parent).resolve()))
 
 
 def read_workflow_text(text: str, name: str, base_dir: Path | None = None) -> WorkflowSpec:
-    """The workflow in a text; `name` stands for the file in messages, and its id is made of it where it has none.
+    """Parse a workflow from text. `name` is the file name for messages and for the default workflow ID.
 
-    `workflow` steps may name files below `base_dir`; without it they may not. Raises InvalidSpec.
+    `workflow` steps may include files only if `base_dir` is given, and only from under it. Raise InvalidSpec.
     """
     included = None if base_dir is None else _Included((), base_dir.resolve())
     return _spec(text, name, base_dir, included)
 
 
 def id_of_name(name: str) -> str:
-    """The id that a workflow has by the name of its file: `jobs/nightly etl.yml` is `nightly-etl`."""
+    """Derive a workflow ID from a file name: `jobs/nightly etl.yml` becomes `nightly-etl`."""
     stem = _NO_ID.sub("-", Path(name).stem).strip("-")
     if not stem:
         return "workflow"
@@ -53,7 +53,7 @@ def id_of_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Included:
-    """The files that led to this one, and the folder that none may leave."""
+    """The chain of including files, and the directory that includes must stay under."""
 
     stack: tuple[Path, ...]
     root: Path
@@ -64,38 +64,38 @@ def _read(path: Path, name: str, included: _Included) -> WorkflowSpec:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise UnreadableFile(f"{name} cannot be read: {error.strerror}") from None
+        raise UnreadableFile(f"cannot read {name}: {error.strerror}") from None
     try:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
-        raise UnreadableFile(f"{name} is no text in UTF-8") from None
-    below = _Included((*included.stack, path.resolve()), included.root)
-    return _spec(text, name, path.parent, below)
+        raise UnreadableFile(f"{name} is not UTF-8 text") from None
+    nested = _Included((*included.stack, path.resolve()), included.root)
+    return _spec(text, name, path.parent, nested)
 
 
 def _spec(text: str, name: str, base_dir: Path | None, included: _Included | None) -> WorkflowSpec:
     def include(file: str) -> WorkflowSpec | str:
         if base_dir is None or included is None:
-            return "names a file, but this workflow comes without a folder: name the workflow by its 'id'"
+            return "cannot include a file because this workflow has no base directory: refer to the workflow by 'id'"
         return _include(file, base_dir, included)
 
-    reading = FileReading(FileText(text), id_of_name(name), include)
-    spec = reading.read()
+    parser = FileReading(FileText(text), id_of_name(name), include)
+    spec = parser.read()
     if spec is None:
-        raise InvalidSpec(reading.problems, name)
+        raise InvalidSpec(parser.problems, name)
     return spec
 
 
 def _include(file: str, base_dir: Path, included: _Included) -> WorkflowSpec | str:
-    """The workflow that a step names, or why there is none."""
+    """Return the included workflow or an error message."""
     path = (base_dir / file).resolve()
     if not path.is_relative_to(included.root):
-        return f"names the file '{file}', which lies outside of the folder of the workflow"
+        return f"included file '{file}' is outside the workflow's directory"
     if path in included.stack:
-        names = " -> ".join(one.name for one in (*included.stack[included.stack.index(path) :], path))
-        return f"names a file that comes back to itself: {names}"
+        names = " -> ".join(ancestor.name for ancestor in (*included.stack[included.stack.index(path) :], path))
+        return f"circular include: {names}"
     if len(included.stack) >= INCLUDED_MAX:
-        return f"names a file, and {INCLUDED_MAX} files name each other already"
+        return f"includes are nested more than {INCLUDED_MAX} files deep"
     try:
         return _read(path, file, included)
     except UserError as error:

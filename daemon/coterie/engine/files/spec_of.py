@@ -1,4 +1,4 @@
-"""Makes the engine's form of a workflow out of a file's."""
+"""Conversion of workflow file models to specs."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,16 +15,17 @@ CONDITIONAL: Final = "conditional"
 
 
 def workflow_spec(file: WorkflowHead, id_: str, steps: tuple[StepSpec, ...]) -> WorkflowSpec:
-    """The workflow of a file, with its steps."""
     return WorkflowSpec(
         id=id_,
         name=file.name,
         steps=steps,
         inputs=tuple(
             InputSpec(name)
-            if one is None
-            else InputSpec(name, one.type, one.required, one.default, one.description, tuple(one.options))
-            for name, one in file.inputs.items()
+            if declared is None
+            else InputSpec(
+                name, declared.type, declared.required, declared.default, declared.description, tuple(declared.options)
+            )
+            for name, declared in file.inputs.items()
         ),
         variables=file.variables,
         outputs=file.outputs,
@@ -43,15 +44,16 @@ def step_spec(
     position: Position = NOWHERE,
     undo_config: Mapping[str, Json] | None = None,
 ) -> StepSpec:
-    """A step. `arms` are those of conditional steps that name it in a `then`: it needs these steps too.
+    """Build a StepSpec.
 
-    `config` has the fields that belong to its type, `undo_config` those of its compensation.
+    `arms` maps each conditional step that lists this step in a `then` to the branch name; those steps become
+    dependencies. `config` holds the type-specific fields of the step, and `undo_config` those of its compensation.
     """
     needs = (file.needs,) if isinstance(file.needs, str) else tuple(file.needs)
     undo = file.compensate
     return StepSpec(
         id=id_,
-        needs=(*needs, *(chooser for chooser in arms if chooser not in needs)),
+        needs=(*needs, *(conditional for conditional in arms if conditional not in needs)),
         merge=file.merge,
         arms=arms,
         if_=file.if_,
@@ -63,14 +65,14 @@ def step_spec(
 
 
 def child_document(file: ChildFile, config: Mapping[str, Json]) -> dict[str, Json]:
-    """The step that a map runs for each item, as its configuration holds it."""
+    """Build the JSON for a map step's child, as stored in the map's config."""
     spec = WorkflowSpec("map", steps=(StepSpec(id="child", **_child(file, config)),))
     document: dict[str, Json] = spec_to_json(spec)["steps"][0]
     return {name: value for name, value in document.items() if name != "id"}
 
 
 def compensation(id_: str, file: WorkFile, config: Mapping[str, Json], position: Position = NOWHERE) -> StepSpec:
-    """The step that undoes another."""
+    """Build the step that undoes step `id_`."""
     return StepSpec(
         id=f"{id_}-undo",
         needs=(id_,),
@@ -81,7 +83,7 @@ def compensation(id_: str, file: WorkFile, config: Mapping[str, Json], position:
 
 
 def own_fields(file: WorkFile) -> dict[str, Json]:
-    """The fields that belong to the type of the step."""
+    """Return the fields that are specific to the step's type."""
     return dict(file.model_extra or {})
 
 
@@ -109,7 +111,7 @@ def _child(file: ChildFile, config: Mapping[str, Json]) -> dict[str, Any]:
 
 
 def _retry(file: int | RetryFile | None) -> RetryConfig:
-    """Raises BadRetryConfig."""
+    """Build the retry policy. Raise BadRetryConfig if it is invalid."""
     if file is None:
         return NO_RETRY
     if isinstance(file, int):
@@ -133,7 +135,9 @@ def _amounts(file: ResourcesFile | None) -> dict[str, float]:
 
 @dataclass(frozen=True, slots=True)
 class ThenEntry:
-    """One entry of a `then`: the conditional step, the place and the name of the branch, the place in it, the step."""
+    """An entry in a `then` list: the conditional step, the branch's index and name, the entry's index, and the
+    target.
+    """
 
     chooser: str
     branch: int
@@ -143,11 +147,11 @@ class ThenEntry:
 
 
 def then_entries(steps: Mapping[str, Any]) -> list[ThenEntry]:
-    """The steps that the branches of all conditional steps of a file name."""
+    """Return the `then` entries of all conditional steps."""
     return [
-        ThenEntry(chooser, place, str(branch.get("name")), index, id_)
-        for chooser, step in steps.items()
-        for place, branch in enumerate(_branches(step))
+        ThenEntry(conditional, branch_index, str(branch.get("name")), index, id_)
+        for conditional, step in steps.items()
+        for branch_index, branch in enumerate(_branches(step))
         for index, id_ in enumerate(_then(branch))
         if isinstance(id_, str)
     ]
@@ -160,6 +164,6 @@ def _then(branch: Mapping[str, Any]) -> list[Any]:
 def _branches(step: Any) -> list[Mapping[str, Any]]:
     if not isinstance(step, Mapping) or cast(Mapping[str, Any], step).get("type") != CONDITIONAL:
         return []
-    given = cast(Mapping[str, Any], step)
-    items: list[Any] = given["branches"] if isinstance(given.get("branches"), list) else []
+    fields = cast(Mapping[str, Any], step)
+    items: list[Any] = fields["branches"] if isinstance(fields.get("branches"), list) else []
     return [cast(Mapping[str, Any], branch) if isinstance(branch, Mapping) else {} for branch in items]

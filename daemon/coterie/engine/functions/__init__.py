@@ -1,1 +1,1 @@
-"""Calls Python functions as steps: finds them, binds arguments, keeps worker processes."""
+"""Python functions as steps: lookup, argument binding and worker processes."""

@@ -1,6 +1,6 @@
-"""The arguments of a function: results of the steps that its step needs, and the `args` of its step.
+"""Binding of dependency results and explicit `args` to a function's parameters.
 
-Workers import this module too: the standard library is all it may need.
+Worker processes import this module, so it may depend only on the standard library.
 """
 
 import inspect
@@ -16,50 +16,51 @@ from coterie.engine.functions.values import is_marked, restored
 
 SIGNATURES_MAX: Final = 4096
 PART_OF_ITEM: Final = "$python:item"
-"""Marked as a value that JSON lacks: peers that do not know these refuse it, and pass nothing else in its place."""
+"""Uses the marker for non-JSON values, so that older peers reject it instead of passing a wrong value."""
 
 Lookup = Callable[[str], Any]
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 
 class _NoItem:
-    """Tells "no item" from an item that is None."""
+    """A sentinel that distinguishes a missing item from an item that is None."""
 
 
 NO_ITEM: Final = _NoItem()
 
 
 class Parameters:
-    """The parameters of a function, read once.
+    """The cached parameters of a function.
 
-    `signature` has their names, `called` what a call must fit: a decorator may pass on more than it gets.
+    `signature` provides the names. `called` is the signature that a call must match, which can differ if a decorator
+    adds arguments.
     """
 
     def __init__(self, signature: Signature, called: Signature) -> None:
         self.called = called
-        of_kind: dict[Any, list[Parameter]] = defaultdict(list)
+        by_kind: dict[Any, list[Parameter]] = defaultdict(list)
         for parameter in signature.parameters.values():
-            of_kind[parameter.kind].append(parameter)
-        nameless = of_kind[Parameter.POSITIONAL_ONLY]
-        self.positional = _needed(nameless + of_kind[Parameter.POSITIONAL_OR_KEYWORD])
-        self.keyword_only = _needed(of_kind[Parameter.KEYWORD_ONLY])
+            by_kind[parameter.kind].append(parameter)
+        positional_only = by_kind[Parameter.POSITIONAL_ONLY]
+        self.positional = _needed(positional_only + by_kind[Parameter.POSITIONAL_OR_KEYWORD])
+        self.keyword_only = _needed(by_kind[Parameter.KEYWORD_ONLY])
         self.names = frozenset(name for name, _ in self.positional + self.keyword_only)
-        self.nameless = {parameter.name: parameter.default for parameter in nameless}
-        self.takes_rest = Parameter.VAR_POSITIONAL in of_kind
-        self.takes_named_rest = Parameter.VAR_KEYWORD in of_kind
+        self.nameless = {parameter.name: parameter.default for parameter in positional_only}
+        self.takes_rest = Parameter.VAR_POSITIONAL in by_kind
+        self.takes_named_rest = Parameter.VAR_KEYWORD in by_kind
 
 
 def _needed(parameters: list[Parameter]) -> list[tuple[str, bool]]:
-    """Their names, and whether they must be given."""
+    """Return a (name, is_required) pair for each parameter."""
     return [(parameter.name, parameter.default is Parameter.empty) for parameter in parameters]
 
 
 def parameters_of(function: Callable[..., Any]) -> Parameters | None:
-    """Reads the parameters of a function; None for those that do not tell (some functions in C)."""
+    """Return a function's parameters, or None if it has no signature, like some C functions."""
     try:
         return _known_parameters(function)
     except TypeError:
-        return _read_parameters(function)  # an object that can be called and has no hash
+        return _read_parameters(function)  # an unhashable callable
 
 
 def _read_parameters(function: Callable[..., Any]) -> Parameters | None:
@@ -69,7 +70,7 @@ def _read_parameters(function: Callable[..., Any]) -> Parameters | None:
         return None
     try:
         return Parameters(signature, inspect.signature(function, follow_wrapped=False))
-    except ValueError:  # a decorator in C, such as functools.cache
+    except ValueError:  # a decorator written in C, such as functools.cache
         return Parameters(signature, signature)
 
 
@@ -77,17 +78,18 @@ _known_parameters = lru_cache(maxsize=SIGNATURES_MAX)(_read_parameters)
 
 
 def parameter_name(step: str) -> str:
-    """The parameter that takes a step's result by name: `fetch_rows` for `fetch-rows`."""
+    """Return the parameter name that matches a step ID: `fetch_rows` for `fetch-rows`."""
     return step if step.isidentifier() else re.sub(r"\W", "_", step)
 
 
 def bind_arguments(parameters: Parameters | None, results: Mapping[str, Any], item: Any = NO_ITEM) -> Arguments:
-    """Passes results of needed steps to a function whose step gives no arguments.
+    """Bind dependency results to the parameters of a function whose step has no explicit arguments.
 
-    A parameter named like a step gets that step's result. The item of a map child, then the other results, fill the
-    remaining parameters in order: those that must be given (the item the first one, given or not), and with `*args`
-    all; `*args` gets the rest, else `**kwargs` gets it by name, else it is not passed. Raises ConfigurationFailure
-    that names the parameters that nothing fills.
+    A parameter named after a step receives that step's result. The map item and then the other results fill the
+    remaining required parameters in order, or all remaining parameters if there is `*args`. The item fills the first
+    one even if it is optional. Leftover values go to `*args`, or else to `**kwargs` by name, or are dropped.
+
+    Raise ConfigurationFailure listing any required parameters that remain unfilled.
     """
     queue: list[Any] = [] if item is NO_ITEM else [item]
     if parameters is None:
@@ -114,23 +116,23 @@ def bind_arguments(parameters: Parameters | None, results: Mapping[str, Any], it
 def _fill(
     parameters: Parameters, named: Mapping[str, Any], queue: list[Any], items: int
 ) -> tuple[list[Any], dict[str, Any], int]:
-    """The arguments, and how many of `queue` (its first `items` are the item) are among them."""
+    """Return args, kwargs, and the number of values used from `queue`, whose first `items` entries are the map item."""
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     missing: list[str] = []
     taken = 0
     gap = False
-    for name, must in parameters.positional:
+    for name, required in parameters.positional:
         if name in named:
             value = named[name]
-        elif taken < len(queue) and (must or taken < items or parameters.takes_rest):
+        elif taken < len(queue) and (required or taken < items or parameters.takes_rest):
             value = queue[taken]
             taken += 1
-        elif must:
+        elif required:
             missing.append(name)
             continue
         elif name in parameters.nameless:
-            value = parameters.nameless[name]  # those after it can be reached through it alone
+            value = parameters.nameless[name]  # pass the default so that later positional parameters can be reached
         else:
             gap = True
             continue
@@ -138,15 +140,15 @@ def _fill(
             kwargs[name] = value
         else:
             args.append(value)
-    for name, must in parameters.keyword_only:
+    for name, required in parameters.keyword_only:
         if name in named:
             kwargs[name] = named[name]
-        elif must:
+        elif required:
             missing.append(name)
     if missing:
         raise ConfigurationFailure(
-            f"nothing is passed for the function's {_listed(missing)}: give it in `args` or `kwargs`, or let the step "
-            "need one more step",
+            f"no value for the function's parameter {_listed(missing)}: set it in `args` or `kwargs`, or add a "
+            "dependency",
             detail="",
         )
     return args, kwargs, taken
@@ -159,9 +161,9 @@ def given_arguments(
     lookup: Lookup,
     item: Any = NO_ITEM,
 ) -> Arguments:
-    """The arguments that a step gives itself, its references resolved.
+    """Return a step's explicit arguments with their references resolved.
 
-    Raises ConfigurationFailure where the function cannot be called with them, or a reference leads nowhere.
+    Raise ConfigurationFailure if they do not match the function's signature or a reference cannot be resolved.
     """
     values = tuple(resolve(value, lookup, item) for value in args or ())
     named = {name: resolve(value, lookup, item) for name, value in (kwargs or {}).items()}
@@ -176,7 +178,7 @@ def given_arguments(
 
 
 def check_call(name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    """Raises TypeError, as a call would, where the function takes no such arguments."""
+    """Raise TypeError, as a real call would, if the arguments do not match the function's signature."""
     parameters = parameters_of(function)
     if parameters is None:
         return
@@ -187,11 +189,11 @@ def check_call(name: str, function: Callable[..., Any], args: Sequence[Any], kwa
 
 
 def resolve(value: Any, lookup: Lookup, item: Any = NO_ITEM) -> Any:
-    """A value with its references replaced, at any depth.
+    """Return `value` with its references replaced recursively.
 
-    {"$result": step} is what that step returned (`lookup` finds it), {"$item": true} the item of a map child,
-    {"$python:item": 0} the first entry of that item, and {"$value": mapping} a mapping whose keys begin with "$"
-    themselves. What JSON lacks stands there as values.py writes it. Raises ConfigurationFailure.
+    {"$result": step} is that step's result, from `lookup`. {"$item": true} is the item of a map child, and
+    {"$python:item": 0} is that item's first element. {"$value": mapping} escapes a mapping whose keys start with "$".
+    Non-JSON values are encoded as described in values.py. Raise ConfigurationFailure if a reference cannot be resolved.
     """
     if isinstance(value, list | tuple):
         return [resolve(entry, lookup, item) for entry in cast("Sequence[Any]", value)]
@@ -215,19 +217,19 @@ def resolve(value: Any, lookup: Lookup, item: Any = NO_ITEM) -> Any:
 
 def _present(item: Any) -> Any:
     if item is NO_ITEM:
-        raise ConfigurationFailure("there is no item outside of a map step", detail="")
+        raise ConfigurationFailure("the item is only available inside a map step", detail="")
     return item
 
 
 def _literal(value: Any, lookup: Lookup, item: Any) -> Any:
-    """The keys are meant as they stand; below them there may be references."""
+    """Resolve the values of an escaped mapping and keep its keys literal."""
     if not isinstance(value, dict):
         return value
     return {key: resolve(entry, lookup, item) for key, entry in cast("dict[str, Any]", value).items()}
 
 
 def references(value: Any) -> list[str]:
-    """The steps that `resolve` will ask for."""
+    """Return the IDs of the steps that `resolve` will look up."""
     if isinstance(value, list | tuple):
         return [step for entry in cast("Sequence[Any]", value) for step in references(entry)]
     if not isinstance(value, dict):

@@ -1,6 +1,6 @@
-"""Makes lists of what functions return as iterators: these can be read once, and the next reader gets nothing.
+"""Conversion of returned iterators to lists, since an iterator can be consumed only once.
 
-Workers import this module too: the standard library is all it may need.
+Worker processes import this module, so it may depend only on the standard library.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, MappingView, Sequence
@@ -11,54 +11,56 @@ from coterie.engine.error_classes import ConfigurationFailure
 from coterie.engine.functions.values import is_json
 
 ITERATED_MAX: Final = 10_000_000
-"""The number of entries that one may give: some never end."""
+"""The maximum number of items read from an iterator, as a guard against infinite ones."""
 
 
 _ATOMS: Final[frozenset[type]] = frozenset({type(None), bool, int, float, str, bytes})
 
 
-def without_iterators(value: Any, within: tuple[int, ...] = ()) -> Any:
-    """The value with lists for generators, `zip`, `map`, open files and the like, also within lists, tuples and dicts.
+def without_iterators(value: Any, ancestor_ids: tuple[int, ...] = ()) -> Any:
+    """Replace iterators such as generators, `zip` and open files with lists, recursing into lists, tuples and dicts.
 
-    Raises what they raise, and ConfigurationFailure for one without an end.
+    Exceptions from the iterators propagate. Raise ConfigurationFailure if one exceeds ITERATOR_ITEMS_MAX.
     """
     kind: type[Any] = type(value)
-    if kind in _ATOMS or id(value) in within or (not within and is_json(value)):
+    if kind in _ATOMS or id(value) in ancestor_ids or (not ancestor_ids and is_json(value)):
         return value
-    within = (*within, id(value))
+    ancestor_ids = (*ancestor_ids, id(value))
     if kind in (list, tuple):
-        entries = _changed(value, within)
+        entries = _changed(value, ancestor_ids)
         return value if entries is value else kind(entries)
     if kind is dict:
         fields = cast("dict[Any, Any]", value)
         values = list(fields.values())
-        entries = _changed(values, within)
+        entries = _changed(values, ancestor_ids)
         return value if entries is values else dict(zip(fields, entries, strict=True))
     if isinstance(value, Iterator | MappingView) and not _is_for_writing(value):
-        return _changed(listed(cast("Iterable[Any]", value)), within)
+        return _changed(listed(cast("Iterable[Any]", value)), ancestor_ids)
     return value
 
 
 async def gathered(value: AsyncIterator[Any]) -> list[Any]:
-    """Gathers the entries of an async generator."""
+    """Collect the items of an async iterator into a list."""
     entries: list[Any] = []
-    async for each in value:
-        entries.append(without_iterators(each))
+    async for item in value:
+        entries.append(without_iterators(item))
         if len(entries) > ITERATED_MAX:
             raise _endless(value)
     return entries
 
 
-def _changed(entries: Sequence[Any], within: tuple[int, ...]) -> Sequence[Any]:
-    """The entries without iterators; themselves where there are none."""
+def _changed(entries: Sequence[Any], ancestor_ids: tuple[int, ...]) -> Sequence[Any]:
+    """Materialize the iterators in `entries`. Return the same object if there are none."""
     if set(map(type, entries)) <= _ATOMS:
         return entries
-    found = [without_iterators(each, within) for each in entries]
-    return entries if all(new is old for new, old in zip(found, entries, strict=True)) else found
+    converted = [without_iterators(item, ancestor_ids) for item in entries]
+    return entries if all(new is old for new, old in zip(converted, entries, strict=True)) else converted
 
 
 def _is_for_writing(value: object) -> bool:
-    """Is it a file that can be written, or a database's cursor without rows? Read from where it stands, it is empty."""
+    """Return whether `value` is a writable file or a database cursor without rows. Iterating either would yield
+    nothing.
+    """
     if hasattr(value, "execute"):
         return getattr(value, "description", "") is None
     writable = getattr(value, "writable", None)
@@ -66,7 +68,7 @@ def _is_for_writing(value: object) -> bool:
 
 
 def listed(value: Iterable[Any]) -> list[Any]:
-    """The entries of an iterator, which is closed then. Raises ConfigurationFailure for one without an end."""
+    """Collect an iterator's items and close it. Raise ConfigurationFailure if it exceeds ITERATOR_ITEMS_MAX."""
     entries = list(islice(value, ITERATED_MAX + 1))
     if callable(close := getattr(value, "close", None)):
         close()
@@ -77,6 +79,6 @@ def listed(value: Iterable[Any]) -> list[Any]:
 
 def _endless(value: object) -> ConfigurationFailure:
     return ConfigurationFailure(
-        f"a {type(value).__qualname__} has more than {ITERATED_MAX} entries: hand on a part of them",
+        f"a {type(value).__qualname__} yielded more than {ITERATED_MAX} items: pass a smaller slice",
         detail="",
     )

@@ -1,4 +1,4 @@
-"""Names functions by where they can be imported from, finds them there, and tells whether their code has changed."""
+"""Import paths of functions, loading by import path, and code fingerprints."""
 
 import hashlib
 import importlib
@@ -17,54 +17,54 @@ from coterie_protocols.errors import UserError
 Function = Callable[..., Any]
 
 SOURCE_FOLDERS: Final = ("", "src")
-"""Below a source tree, where modules are looked for."""
+"""The directories of a source tree that are searched for modules."""
 
 FINGERPRINTS_MAX: Final = 4096
 
 _IMPORTED: Final[ContextVar[str]] = ContextVar("coterie_imported", default="")
-"""The module that is being imported for a step."""
+"""The module currently being imported for a step."""
 
 
 def plain(function: Function) -> Function:
-    """The function below `@task`; any other function is itself."""
+    """Return the function wrapped by `@task`, or `function` itself if it is not a task."""
     inner = getattr(function, "fn", None)
     return cast("Function", inner) if callable(inner) and hasattr(function, "task_name") else function
 
 
 def import_path_of(function: Function, source_root: Path | None = None) -> str:
-    """`module:qualname`, by which another process finds the function.
+    """Return the `module:qualname` by which another process can import the function.
 
-    A function of the script that was started is named by the script's file relative to `source_root` (its own folder
-    if None): `etl:fetch` for etl.py. Raises UserError for what cannot be imported: lambdas, functions within functions,
-    bound methods, partials.
+    For a function in the main script, the module name is the script's path relative to `source_root` (by default the
+    script's directory): `etl:fetch` for etl.py. Raise UserError for lambdas, nested functions, bound methods and
+    partials.
     """
     function = plain(function)
     module, qualname = getattr(function, "__module__", None), getattr(function, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(qualname, str) or not module or not qualname:
-        raise _unnamed(type(function).__qualname__, "it is no function that a module defines")
+        raise _unnamed(type(function).__qualname__, "it is not a module-level function")
     name = f"{module}.{qualname}"
     if "<lambda>" in qualname:
         raise _unnamed(name, "it is a lambda")
     if "<locals>" in qualname:
-        raise _unnamed(name, "it is defined within another function")
+        raise _unnamed(name, "it is a nested function")
     owner = getattr(function, "__self__", None)
     if owner is not None and not isinstance(owner, type | ModuleType):
-        raise _unnamed(name, "it is bound to an object of this process")
-    found = _attribute(sys.modules.get(module), qualname)
-    if not callable(found) or plain(found) != function:
-        raise _unnamed(name, "something else has that name in its module")
+        raise _unnamed(name, "it is a bound method")
+    attribute = _attribute(sys.modules.get(module), qualname)
+    if not callable(attribute) or plain(attribute) != function:
+        raise _unnamed(name, "its name refers to a different object in its module")
     return f"{_script_module(source_root) if module == '__main__' else module}:{qualname}"
 
 
-def _unnamed(name: str, why: str) -> UserError:
+def _unnamed(name: str, reason: str) -> UserError:
     return UserError(
-        f"{name} cannot be run in another process: {why}",
-        "define it with `def` at the top level of a module, and give it what it needs as arguments",
+        f"{name} cannot be run in another process: {reason}",
+        "define it with `def` at the top level of a module and pass its data as arguments",
     )
 
 
 def _script_module(source_root: Path | None) -> str:
-    """The name under which the script that was started can be imported."""
+    """Return the importable module name of the main script."""
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None)
     if spec is not None:  # python -m package.module
@@ -72,30 +72,30 @@ def _script_module(source_root: Path | None) -> str:
     file = getattr(main, "__file__", None)
     if file is None:
         raise UserError(
-            "functions typed into an interpreter cannot be run in another process",
-            "put them into a file, and import it",
+            "functions defined in an interactive session cannot be run in another process",
+            "move them to a file and import it",
         )
     return _module_at(file, None if source_root is None else source_root.resolve())
 
 
 @lru_cache(maxsize=1)
 def _module_at(file: str, source_root: Path | None) -> str:
-    """The module that a file is. Each call of a task asks, and the file system would take longer than all the rest."""
+    """Return the module name of a file. Cached, because file system access would dominate the cost of a task call."""
     path = Path(file).resolve()
     root = source_root or path.parent
     if not path.is_relative_to(root):
         raise UserError(
-            f"{path} lies outside of the source tree {root}", "submit from the folder that holds the script"
+            f"{path} is outside the source tree {root}", "submit from the directory that contains the script"
         )
     parts = path.relative_to(root).with_suffix("").parts
     parts = parts[1:] if len(parts) > 1 and parts[0] == "src" else parts
     if any("." in part for part in parts):
-        raise UserError(f"{path} cannot be imported: there is a dot in its name", "rename it")
+        raise UserError(f"cannot import {path}: its name contains a dot", "rename it")
     return ".".join(parts)
 
 
 def script_name() -> str | None:
-    """The name under which other programs import the script that was started; None in a notebook."""
+    """Return the importable module name of the main script, or None if there is none, as in a notebook."""
     try:
         return _script_module(None)
     except UserError:
@@ -103,13 +103,13 @@ def script_name() -> str | None:
 
 
 def module_of(function: Function) -> str:
-    """The function's module, by the name that it has for all programs: `etl` also while etl.py is what was started."""
+    """Return the importable name of the function's module: `etl` rather than `__main__` when running etl.py."""
     module = str(function.__module__)
     return (script_name() or module) if module == "__main__" else module
 
 
 def imported_module(name: str) -> ModuleType:
-    """The module of that name. The script that was started is no second time imported by its own."""
+    """Import a module. If `name` is the main script, return `__main__` instead of importing it a second time."""
     if name == script_name():
         return sys.modules["__main__"]
     token = _IMPORTED.set(name)
@@ -120,47 +120,47 @@ def imported_module(name: str) -> ModuleType:
 
 
 def check_no_import() -> None:
-    """Raises ConfigurationFailure where a module starts a workflow while a step imports it: each step would again."""
+    """Raise ConfigurationFailure if a module starts a workflow while a step is importing it, which would recurse."""
     if module := _IMPORTED.get():
         raise ConfigurationFailure(
-            f'{module} starts a workflow whenever a step imports it: put that below `if __name__ == "__main__":`'
+            f'{module} starts a workflow on import: move that code under `if __name__ == "__main__":`'
         )
 
 
 def load_function(path: str, source_dir: Path | None = None) -> Function:
-    """The function that `module:qualname` names, looked for in `source_dir` (and its src/) first.
+    """Import the function `module:qualname`, searching `source_dir` and its src/ first.
 
-    Raises ConfigurationFailure where there is none; what the module itself raises when it is imported goes through.
+    Raise ConfigurationFailure if it does not exist. Exceptions raised by the module during import propagate.
     """
     module_name, colon, qualname = path.partition(":")
     if not colon or not module_name or not qualname:
-        raise ConfigurationFailure(f"{path!r} names no function: write it as module:function", detail="")
+        raise ConfigurationFailure(f"invalid function path {path!r}: expected module:function", detail="")
     if source_dir is not None:
         add_source(source_dir)
     try:
         module = imported_module(module_name)
     except ModuleNotFoundError as error:
         if error.name is None or not (module_name + ".").startswith(error.name + "."):
-            raise  # the module is there, what it imports is not
-        where = f" in {source_dir}" if source_dir is not None else ""
+            raise  # the module exists, but one of its imports does not
+        location = f" in {source_dir}" if source_dir is not None else ""
         raise ConfigurationFailure(
-            f"there is no module {error.name}{where} (for the function {path})", detail=""
+            f"cannot find module {error.name}{location} (for function {path})", detail=""
         ) from None
-    found = _attribute(module, qualname)
-    if found is None:
+    attribute = _attribute(module, qualname)
+    if attribute is None:
         raise ConfigurationFailure(
-            f"the module {module_name} has no function {qualname}{_near(module, qualname)}", detail=""
+            f"module {module_name} has no function {qualname}{_near(module, qualname)}", detail=""
         )
-    if not callable(found):
-        raise ConfigurationFailure(f"{path} is a {type(found).__name__}, no function", detail="")
-    return plain(cast("Function", found))
+    if not callable(attribute):
+        raise ConfigurationFailure(f"{path} is a {type(attribute).__name__}, not a function", detail="")
+    return plain(cast("Function", attribute))
 
 
 def add_source(source_dir: Path) -> None:
-    """Has modules looked for in a source tree before anywhere else."""
-    folders = [str(source_dir / folder) for folder in SOURCE_FOLDERS if (source_dir / folder).is_dir()]
-    if sys.path[: len(folders)] != folders:
-        sys.path[:] = folders + [entry for entry in sys.path if entry not in folders]
+    """Put a source tree at the front of `sys.path`."""
+    directories = [str(source_dir / subdir) for subdir in SOURCE_FOLDERS if (source_dir / subdir).is_dir()]
+    if sys.path[: len(directories)] != directories:
+        sys.path[:] = directories + [entry for entry in sys.path if entry not in directories]
         importlib.invalidate_caches()
 
 
@@ -175,24 +175,26 @@ def _attribute(owner: object, qualname: str) -> object | None:
 def _near(module: ModuleType, name: str) -> str:
     from difflib import get_close_matches
 
-    names = [known for known, value in vars(module).items() if callable(value) and not known.startswith("_")]
-    near = get_close_matches(name, names, 1)
-    return f"; did you mean {near[0]}?" if near else ""
+    names = [
+        attribute for attribute, value in vars(module).items() if callable(value) and not attribute.startswith("_")
+    ]
+    matches = get_close_matches(name, names, 1)
+    return f"; did you mean {matches[0]}?" if matches else ""
 
 
 @lru_cache(maxsize=FINGERPRINTS_MAX)
 def fingerprint(function: Function) -> str:
-    """SHA-256, in hex, of the function's source text, else of its code: another one means that it was changed.
+    """Return the hex SHA-256 of the function's source, or of its bytecode if there is no source.
 
-    What the function calls is not looked into.
+    The functions that it calls are not included.
     """
     import inspect
     import textwrap
 
     function = inspect.unwrap(plain(function))
     text = _code_text(function)
-    with suppress(OSError, TypeError):  # it has no source
-        if inspect.getfile(function) != "<string>":  # for all that `exec` made, 3.13 gives the text of `python -c`
+    with suppress(OSError, TypeError):  # no source available
+        if inspect.getfile(function) != "<string>":  # for code from `exec`, Python 3.13 returns the `python -c` source
             text = textwrap.dedent(inspect.getsource(function)).encode("utf-8", "surrogatepass")
     return hashlib.sha256(text).hexdigest()
 
@@ -205,7 +207,7 @@ def _code_text(function: object) -> bytes:
 
 
 def _code_bytes(code: CodeType) -> bytes:
-    """The instructions and constants; not the places in memory that the repr of nested code would bring in."""
+    """Serialize bytecode, constants and names. Recurse into nested code, whose repr contains a memory address."""
     constants = [
         _code_bytes(value) if isinstance(value, CodeType) else repr(value).encode() for value in code.co_consts
     ]

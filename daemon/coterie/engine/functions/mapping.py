@@ -1,6 +1,6 @@
-"""The calls of a task that is mapped over several lists.
+"""Argument tuples for a task that is mapped over several lists.
 
-Workers import this module too: the standard library is all it may need.
+Worker processes import this module, so it may depend only on the standard library.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,13 +14,14 @@ _MISSING: Final = object()
 
 
 class UnequalLists(ValidationFailure, ValueError):
-    """One list ends before another; raised in a step too, or before there is any."""
+    """The lists differ in length. Raised either while the workflow is recorded or inside a step."""
 
 
 def together(names: Sequence[str], *lists: Iterable[Any]) -> list[tuple[Any, ...]]:
-    """The first items of all lists, then the second ones, and so on. `names` are the parameters that get them.
+    """Zip the lists into argument tuples. `names` are the corresponding parameter names, for the error message.
 
-    Raises UnequalLists, also where one has no end.
+    Raise UnequalLists if the lengths differ, including when one list is infinite. Stored plans refer to this function
+    by its import path, so it must not be renamed or moved.
     """
     calls: list[tuple[Any, ...]] = []
     for items in zip_longest(*lists, fillvalue=_MISSING):
@@ -28,8 +29,8 @@ def together(names: Sequence[str], *lists: Iterable[Any]) -> list[tuple[Any, ...
         if any(missing):
             short, long = names[missing.index(True)], names[missing.index(False)]
             raise UnequalLists(
-                f"the list for '{long}' has more items than the {len(calls)} for '{short}': "
-                "what all calls share goes by name",
+                f"the list for '{long}' has more items than the {len(calls)} for '{short}': pass values shared by "
+                "all calls as keyword arguments",
                 detail="",
             )
         calls.append(items)
@@ -37,7 +38,7 @@ def together(names: Sequence[str], *lists: Iterable[Any]) -> list[tuple[Any, ...
 
 
 def names_of(function: Callable[..., Any], count: int, passed: int) -> list[str]:
-    """The names of the `count` parameters that come after the `passed` first ones; numbers for those of `*args`."""
+    """Return the names of `count` parameters after the first `passed`. Those in `*args` are numbered."""
     parameters = parameters_of(function)
-    known = [] if parameters is None else [name for name, _ in parameters.positional][passed:]
-    return [known[index] if index < len(known) else f"argument {index + 1}" for index in range(count)]
+    names = [] if parameters is None else [name for name, _ in parameters.positional][passed:]
+    return [names[index] if index < len(names) else f"argument {index + 1}" for index in range(count)]

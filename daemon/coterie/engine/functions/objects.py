@@ -1,6 +1,6 @@
-"""Objects that neither JSON nor a container holds: pickled for files and other processes, else kept where they are.
+"""Encoding of arbitrary objects: pickled for storage and other processes, or passed by reference in this process.
 
-Workers import this module too: the standard library is all it may need.
+Worker processes import this module, so it may depend only on the standard library.
 """
 
 import base64
@@ -22,14 +22,14 @@ OBJECT: Final = "$python:object"
 
 
 def pickled(value: Any) -> Json:
-    """The object for a file or another process. Raises ConfigurationFailure that names the type."""
+    """Pickle a value into a JSON document. Raise ConfigurationFailure, naming its type, if that fails."""
     try:
         data = pickle.dumps(value, protocol=5)
-        pickle.loads(data)  # or its step would count as completed, with a result that nobody can ever read
-    except Exception as error:  # noqa: BLE001 - a stranger's __reduce__ may raise anything
+        pickle.loads(data)  # otherwise the step would complete with an unreadable result
+    except Exception as error:  # noqa: BLE001 - a user-defined __reduce__ may raise anything
         raise ConfigurationFailure(
-            f"a {type(value).__qualname__} cannot be kept, or handed to another process ({error}): pass on what it is "
-            "made of, or the name of a file",
+            f"a {type(value).__qualname__} cannot be stored or sent to another process ({error}): pass plain data "
+            "or a file path instead",
             detail="",
         ) from None
     document: dict[str, Json] = {PICKLE: base64.b64encode(data).decode()}
@@ -39,39 +39,37 @@ def pickled(value: Any) -> Json:
 
 
 def pickled_and_readable(value: Any) -> Json:
-    """Pickles a value and adds its JSON, where there is one, for those that must not run code of the value's."""
+    """Pickle a value and, if possible, add a JSON view for readers that must not execute its code."""
     document = pickled(value)
-    with suppress(ConfigurationFailure):  # functions can use it nevertheless
+    with suppress(ConfigurationFailure):  # Python functions can still use the pickle
         document["json"] = readable(value)
     return document
 
 
 class _Unpickler(pickle.Unpickler):
-    """Finds the classes of a script also where another program imports it, and the other way round."""
+    """An unpickler that finds a script's classes whether it runs as `__main__` or is imported."""
 
     def __init__(self, data: bytes, script: str | None) -> None:
         super().__init__(BytesIO(data))
         self._script = script
 
     def find_class(self, module_name: str, global_name: str, /) -> Any:
-        """The class or function of that name."""
         name = self._script if module_name == "__main__" and self._script else module_name
         return super().find_class(imported_module(name).__name__, global_name)
 
 
 def unpickled(document: Mapping[str, Json]) -> Any:
-    """The object of which `pickled` made the document. Raises ConfigurationFailure."""
+    """Restore an object encoded by `pickle_value`. Raise ConfigurationFailure if that fails."""
     try:
         return _Unpickler(base64.b64decode(document[PICKLE]), document.get("main")).load()
     except Exception as error:
         raise ConfigurationFailure(
-            f"a value that was kept cannot be read again ({type(error).__name__}: {error}): was its class moved, or "
-            "changed?"
+            f"cannot load a stored value ({type(error).__name__}: {error}): its class may have been moved or changed"
         ) from error
 
 
 class _Held:
-    """An object to which JSON in this process refers."""
+    """A weakly referenceable wrapper for an object that is passed by reference."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
@@ -82,13 +80,13 @@ _NUMBERS: Final = count(1)
 
 
 class ObjectsHere:
-    """Keeps objects as they are, for JSON that never leaves this process: for as long as this one lives."""
+    """A registry of objects referenced by in-process JSON. References stay valid for the registry's lifetime."""
 
     def __init__(self) -> None:
         self._held: list[_Held] = []
 
     def hold(self, value: Any) -> Json:
-        """A reference to the object."""
+        """Retain an object and return a JSON reference to it."""
         held, number = _Held(value), next(_NUMBERS)
         _HELD[number] = held
         self._held.append(held)
@@ -99,10 +97,11 @@ class ObjectsHere:
 
 
 def held_object(number: int) -> Any:
-    """The object to which the reference leads. Raises ConfigurationFailure."""
+    """Return the object with this reference number. Raise ConfigurationFailure if it has been released."""
     held = _HELD.get(number)
     if held is None:
         raise ConfigurationFailure(
-            "an object is gone: an engine without a store keeps those of its last executions alone", detail=""
+            "object is no longer available: an engine without a store retains objects only for recent executions",
+            detail="",
         )
     return held.value

@@ -1,7 +1,7 @@
-"""Shows Python values to others than Python functions: as JSON, from which the value cannot be made again.
+"""Lossy conversion of Python values to JSON, for consumers other than Python functions.
 
-Dates become texts, sets lists, dataclasses and models objects, as pydantic has it. Workers import this module too, and
-their interpreter may lack pydantic.
+As in pydantic, dates become strings, sets become lists, and dataclasses and models become objects. Worker processes
+import this module too, and their interpreter may not have pydantic.
 """
 
 import dataclasses
@@ -19,7 +19,7 @@ Json = Any
 
 
 def readable(value: Any) -> Json:
-    """The JSON of a value. Raises ConfigurationFailure that names the type of what has none."""
+    """Convert a value to JSON. Raise ConfigurationFailure, naming its type, if that is not possible."""
     try:
         from pydantic_core import PydanticSerializationError, to_jsonable_python
     except ImportError:
@@ -31,7 +31,7 @@ def readable(value: Any) -> Json:
 
 
 def _without_pydantic(value: Any) -> Json:
-    """The commonest of what pydantic turns into JSON."""
+    """Convert the most common of the types that pydantic supports."""
     try:
         return json.loads(json.dumps(value, default=_default))
     except (TypeError, ValueError, RecursionError) as error:
@@ -51,10 +51,10 @@ def _default(value: Any) -> Any:
         case decimal.Decimal() | pathlib.PurePath() | uuid.UUID():
             return str(value)
         case _:
-            raise TypeError(f"a {type(value).__qualname__} is no JSON")
+            raise TypeError(f"{type(value).__qualname__} is not JSON serializable")
 
 
 def _refused(value: Any, error: Exception) -> ConfigurationFailure:
     return ConfigurationFailure(
-        f"there is no JSON of a {type(value).__qualname__} ({error}): use it in a Python function", detail=""
+        f"cannot convert a {type(value).__qualname__} to JSON ({error}): only Python functions can use it", detail=""
     )

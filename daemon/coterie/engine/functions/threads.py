@@ -1,6 +1,6 @@
-"""Calls sync functions in threads that never keep the program from ending.
+"""Running synchronous functions in daemon threads, which never block interpreter exit.
 
-Under asyncio anyio's own threads do: at its end the interpreter waits for each of them, also for one that hangs.
+Under asyncio, the interpreter joins anyio's worker threads at exit, even if one hangs.
 """
 
 import os
@@ -23,37 +23,37 @@ try:
 except ImportError:
     _inside = None
 OWN_THREADS: Final = hasattr(_inside, "threadlocals") and hasattr(_inside, "set_current_async_library")
-"""Without these two `anyio.from_thread` would not know our threads: where anyio lacks them, its own are used."""
+"""`anyio.from_thread` needs these two internals to work in our threads. Without them, anyio's threads are used."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
 EXECUTOR_THREADS_MAX: Final = 32
-"""As many threads as asyncio has."""
+"""The same limit as asyncio's default executor."""
 IDLE_S_MAX: Final = 10.0
-"""A thread without work waits so long for more."""
+"""How long an idle thread waits for work before it exits."""
 
 
 async def call_in_thread(call: Callable[[], Any], limiter: anyio.CapacityLimiter) -> Any:
-    """Returns what `call` returns; `anyio.from_thread` works in it.
+    """Run `call` in a thread and return its result. `anyio.from_thread` works inside it.
 
-    A thread cannot be stopped: when this is cancelled it runs on, without a place in `limiter`, and what it returns is
-    dropped.
+    A thread cannot be interrupted. On cancellation it keeps running, no longer counts against `limiter`, and its result
+    is discarded.
     """
     async with limiter:
         loop = anyio.lowlevel.current_token().native_token
-        if not OWN_THREADS or not hasattr(loop, "call_soon_threadsafe"):  # trio's threads end with the program
-            own = anyio.CapacityLimiter(1)
-            return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=own)
+        if not OWN_THREADS or not hasattr(loop, "call_soon_threadsafe"):  # trio's threads are already daemon threads
+            unshared_limiter = anyio.CapacityLimiter(1)
+            return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=unshared_limiter)
         with anyio.CancelScope() as scope:
-            under_way = _Call(call, scope)
+            pending_call = _Call(call, scope)
             thread = _idle_thread()
-            thread.calls.put(under_way)
-            await under_way.ended.wait()
-        return under_way.result()
+            thread.calls.put(pending_call)
+            await pending_call.ended.wait()
+        return pending_call.result()
 
 
 class _Call:
-    """One call, between the loop that waits for it and the thread that carries it out."""
+    """A call shared between the waiting event loop and the executing thread."""
 
     def __init__(self, call: Callable[[], Any], scope: anyio.CancelScope) -> None:
         self.ended = anyio.Event()
@@ -66,27 +66,27 @@ class _Call:
         self._error: BaseException | None = None
 
     def perform(self) -> None:
-        """Calls the function; runs in the thread."""
-        here = _inside.threadlocals
-        here.current_token, here.current_cancel_scope = self._token, self._scope
+        """Call the function. Runs in the worker thread."""
+        thread_locals = _inside.threadlocals
+        thread_locals.current_token, thread_locals.current_cancel_scope = self._token, self._scope
         try:
             self._value = self._context.run(self._call)
-        except BaseException as error:  # noqa: BLE001 - it is raised where the result is waited for
+        except BaseException as error:  # noqa: BLE001 - re-raised in the waiting task
             self._error = error
         finally:
-            del here.current_token, here.current_cancel_scope
+            del thread_locals.current_token, thread_locals.current_cancel_scope
 
     def tell(self) -> None:
-        """Tells the event loop of the end; runs in the thread, once it may be given other work."""
+        """Wake the waiting task. Runs in the worker thread, after the thread has been marked idle."""
         loop: Any = self._token.native_token
         try:
             loop.call_soon_threadsafe(self.ended.set)
         except RuntimeError:
-            if not loop.is_closed():  # else nobody waits for it any more
+            if not loop.is_closed():  # a closed loop has no waiter left
                 raise
 
     def result(self) -> Any:
-        """Returns what the function returned, or raises what it raised."""
+        """Return the function's result or raise its exception."""
         if self._error is not None:
             raise self._error
         return self._value
@@ -104,11 +104,11 @@ class _CallingThread(Thread):
             except Empty:
                 if _IDLE.pop(self, False):
                     return
-                continue  # it has just been taken for a call
+                continue  # this thread was just claimed for a call
             call.perform()
             _IDLE[self] = True
             call.tell()
-            del call  # and with it what the function returned
+            del call  # release the result
 
 
 _IDLE: Final[dict[_CallingThread, bool]] = {}
@@ -125,15 +125,15 @@ def _idle_thread() -> _CallingThread:
 
 
 def leave_threads_behind() -> None:
-    """Has the threads of `asyncio.to_thread`, too, end with the program; for an event loop of our own."""
+    """Make `asyncio.to_thread` use daemon threads too. Call this only on an event loop that we created."""
     loop: Any = anyio.lowlevel.current_token().native_token
     loop.set_default_executor(_LeftBehindExecutor())
 
 
 class _LeftBehindExecutor(ThreadPoolExecutor):
-    """Carries out what async steps give to `asyncio.to_thread`, in threads that end with the program.
+    """An executor for `asyncio.to_thread` that uses daemon threads.
 
-    asyncio takes no executor of another class, and that class waits for its threads.
+    asyncio requires a ThreadPoolExecutor, but the base class joins its threads at exit.
     """
 
     def __init__(self) -> None:
@@ -142,7 +142,7 @@ class _LeftBehindExecutor(ThreadPoolExecutor):
         self._count = 0
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Has a thread call it."""
+        """Schedule `fn` on a daemon thread."""
         future = Future[T]()
         self._calls.put((future, partial(fn, *args, **kwargs)))
         if self._count < EXECUTOR_THREADS_MAX:
@@ -151,19 +151,19 @@ class _LeftBehindExecutor(ThreadPoolExecutor):
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Ends the threads that have nothing to do, and waits for none."""
+        """Stop idle threads without waiting for busy ones."""
         for _ in range(self._count):
             self._calls.put(None)
 
     def _work(self) -> None:
-        while (taken := self._calls.get()) is not None:
-            future, call = taken
+        while (work_item := self._calls.get()) is not None:
+            future, call = work_item
             if not future.set_running_or_notify_cancel():
                 continue
             try:
                 result = call()
-            except BaseException as error:  # noqa: BLE001 - it is raised where the result is waited for
+            except BaseException as error:  # noqa: BLE001 - re-raised by the future
                 future.set_exception(error)
             else:
                 future.set_result(result)
-            del future, call, taken  # and with them what the function returned
+            del future, call, work_item  # release the result

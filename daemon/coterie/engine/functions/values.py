@@ -1,10 +1,10 @@
-"""Python values as JSON, and back: so they are kept in a store, and handed from process to process.
+"""Lossless JSON encoding of Python values, for storage and for passing between processes.
 
-What JSON can say stands as it is. Containers that it lacks are objects with one key, {"$python:tuple": [1, 2]}, so that
-references may stand in them; anything else is pickled. Who only wants to read it takes `as_json`, which runs no code of
-the value's.
+JSON values are unchanged. Tuples, sets and other non-JSON containers become single-key objects such as
+{"$python:tuple": [1, 2]}, so that they can still contain references. Everything else is pickled. To display a value
+without executing its code, use `as_json`.
 
-Workers import this module too: the standard library is all it may need.
+Worker processes import this module, so it may depend only on the standard library.
 """
 
 import base64
@@ -21,7 +21,7 @@ from coterie.engine.functions.readable import readable
 
 Json = Any
 Leaf = Callable[[Any], Json]
-"""Makes JSON of a value that no container is, and that JSON lacks. Raises ConfigurationFailure."""
+"""An encoder for values that are neither JSON nor containers. Raises ConfigurationFailure."""
 
 _MARK: Final = "$python:"
 _BYTES: Final = "$python:bytes"
@@ -34,45 +34,46 @@ _ATOMS: Final[frozenset[type]] = _CHECKED | {type(None), bool}
 _JSON: Final[frozenset[type]] = _ATOMS | {list, dict}
 
 DEPTH_MAX: Final = 32
-"""The depth in lists and objects below which values are pickled whole."""
+"""The nesting depth beyond which values are pickled whole."""
 
 INTEGER_BITS_MAX: Final = 1024
-"""Python reads no numbers of more than 4300 digits from a text."""
+"""Larger integers are pickled, because Python cannot parse more than 4300 digits."""
 
 
 def kept(value: Any, leaf: Leaf, reserved: str = _MARK) -> Json:
-    """The value as JSON from which `restored` makes an equal one. Raises what `leaf` raises.
+    """Encode a value as JSON that `decode_value` turns back into an equal value. Exceptions from `leaf` propagate.
 
-    No object in it has a key that begins with `reserved`, but for what is meant for `restored`.
+    In the output, only markers for `decode_value` have keys that start with `reserved`.
     """
     return value if is_json(value, reserved) else _kept(value, leaf, reserved, ())
 
 
-def _kept(value: Any, leaf: Leaf, reserved: str, within: tuple[int, ...]) -> Json:
+def _kept(value: Any, leaf: Leaf, reserved: str, ancestor_ids: tuple[int, ...]) -> Json:
     kind: type[Any] = type(value)
     if kind in _ATOMS and _atoms_fit(kind, [value]):
         return value
     if kind is bytes:
         return {_BYTES: base64.urlsafe_b64encode(value).decode()}
-    if (kind not in (list, dict) and kind not in _MARKS) or len(within) == DEPTH_MAX or id(value) in within:
+    if (kind not in (list, dict) and kind not in _MARKS) or len(ancestor_ids) == DEPTH_MAX or id(value) in ancestor_ids:
         return leaf(value)
-    within = (*within, id(value))
+    ancestor_ids = (*ancestor_ids, id(value))
     if kind is not dict:
-        entries = [_kept(each, leaf, reserved, within) for each in value]
+        entries = [_kept(item, leaf, reserved, ancestor_ids) for item in value]
         if kind in (set, frozenset):
-            entries.sort(key=json.dumps)  # the same in each process
+            entries.sort(key=json.dumps)  # same order in every process
         return entries if kind is list else {_MARKS[kind]: entries}
     if _keys_fit(value, reserved):
-        return {key: _kept(each, leaf, reserved, within) for key, each in value.items()}
+        return {key: _kept(item, leaf, reserved, ancestor_ids) for key, item in value.items()}
     return {
         _DICT: [
-            [_kept(key, leaf, reserved, within), _kept(each, leaf, reserved, within)] for key, each in value.items()
+            [_kept(key, leaf, reserved, ancestor_ids), _kept(item, leaf, reserved, ancestor_ids)]
+            for key, item in value.items()
         ]
     }
 
 
 def is_json(value: Any, reserved: str = _MARK) -> bool:
-    """Does JSON give back the very same? All values of one level are looked at together, which is quick."""
+    """Return whether the value survives a JSON round trip unchanged. Checks one nesting level at a time, for speed."""
     level = [value]
     if type(value) in _ATOMS:
         return type(value) not in _CHECKED or _atoms_fit(type(value), level)
@@ -81,10 +82,10 @@ def is_json(value: Any, reserved: str = _MARK) -> bool:
         if not kinds <= _JSON:
             return False
         for kind in kinds & _CHECKED:
-            if not _atoms_fit(kind, level if len(kinds) == 1 else [each for each in level if type(each) is kind]):
+            if not _atoms_fit(kind, level if len(kinds) == 1 else [item for item in level if type(item) is kind]):
                 return False
-        objects = [each for each in level if type(each) is dict] if dict in kinds else []
-        lists = {id(each): each for each in level if type(each) is list} if list in kinds else {}
+        objects = [item for item in level if type(item) is dict] if dict in kinds else []
+        lists = {id(item): item for item in level if type(item) is list} if list in kinds else {}
         if not objects and not lists:
             return True
         if not _keys_fit({*chain.from_iterable(objects)}, reserved):
@@ -109,7 +110,7 @@ def _keys_fit(keys: Collection[Any], reserved: str) -> bool:
 
 
 def _encodable(text: str) -> bool:
-    """Half a surrogate pair is no text to UTF-8."""
+    """Return False if the text contains a lone surrogate."""
     if text.isascii():
         return True
     try:
@@ -120,59 +121,59 @@ def _encodable(text: str) -> bool:
 
 
 def portable(document: Json) -> Json:
-    """The document with the objects of this process that it refers to pickled. Raises ConfigurationFailure."""
+    """Replace references to in-process objects with pickles. Raise ConfigurationFailure if that fails."""
     if isinstance(document, dict):
         mapping: dict[str, Json] = document
         if OBJECT in mapping:
             return pickled(held_object(mapping[OBJECT]))
-        return {key: portable(each) for key, each in mapping.items()}
-    return [portable(each) for each in document] if isinstance(document, list) else document
+        return {key: portable(item) for key, item in mapping.items()}
+    return [portable(item) for item in document] if isinstance(document, list) else document
 
 
 def holds_values(document: Json) -> bool:
-    """Is there anything in it, however deep, that stands for what JSON lacks?"""
+    """Return whether the document contains an encoded non-JSON value at any depth."""
     if isinstance(document, dict):
         return is_marked(document) or any(map(holds_values, document.values()))
     return isinstance(document, list) and any(map(holds_values, document))
 
 
-# --- and back ---
+# --- decoding ---
 
 
 def entries_of(document: Json) -> list[Json] | None:
-    """The documents of what a tuple or a set holds; None for other documents."""
+    """Return the encoded elements of an encoded tuple or set, or None for any other document."""
     mark = next(iter(document), "") if isinstance(document, dict) else ""
     return document[mark] if mark in _LISTED else None
 
 
 def is_marked(document: Json) -> bool:
-    """Does it stand for something that JSON lacks? What lies below it is not looked at."""
+    """Return whether the document itself, ignoring its children, encodes a non-JSON value."""
     first = next(iter(document), None) if isinstance(document, dict) else None
     return isinstance(first, str) and first.startswith(_MARK)
 
 
 def restored_text(document: bytes) -> Any:
-    """Restores the value of a document that is a text."""
+    """Decode a value from serialized JSON."""
     value = json.loads(document)
     return restored(value) if _MARK.encode() in document else value
 
 
-def restored(document: Json, below: Callable[[Json], Any] | None = None) -> Any:
-    """The value of which `kept` made the document; `below` restores what lies in containers, if not this function.
+def restored(document: Json, decode_child: Callable[[Json], Any] | None = None) -> Any:
+    """Reverse `encode_value`. `decode_child` decodes container elements and defaults to this function.
 
-    Raises ConfigurationFailure for what there is no more.
+    Raise ConfigurationFailure if a referenced object or pickled class is no longer available.
     """
-    below = below or restored
+    decode_child = decode_child or restored
     if type(document) is list:
-        return [below(each) for each in document]
+        return [decode_child(item) for item in document]
     if type(document) is not dict:
         return document
     mapping: dict[str, Json] = document
     match next(iter(mapping), ""):
         case mark if mark in _LISTED:
-            return _LISTED[mark](map(below, mapping[mark]))
+            return _LISTED[mark](map(decode_child, mapping[mark]))
         case "$python:dict":
-            return {below(key): below(each) for key, each in mapping[_DICT]}
+            return {decode_child(key): decode_child(item) for key, item in mapping[_DICT]}
         case "$python:bytes":
             return base64.urlsafe_b64decode(mapping[_BYTES])
         case "$python:object":
@@ -180,28 +181,29 @@ def restored(document: Json, below: Callable[[Json], Any] | None = None) -> Any:
         case "$python:pickle":
             return unpickled(mapping)
         case _:
-            return {key: below(each) for key, each in mapping.items()}
+            return {key: decode_child(item) for key, item in mapping.items()}
 
 
-# --- for people, templates and other programs ---
+# --- plain JSON for display, templates and other programs ---
 
 
 def as_json(value: Any) -> Json:
-    """Shows a value, or its document, as JSON: dates as texts, sets as lists, models and dataclasses as objects.
+    """Convert a value or encoded document to plain JSON.
 
-    Raises ConfigurationFailure for what there is no JSON of.
+    Dates become strings, sets become lists, and models and dataclasses become objects. Raise ConfigurationFailure if
+    the value has no JSON representation.
     """
     if is_json(value):
         return value
     if isinstance(value, list):
-        return [as_json(each) for each in value]
+        return [as_json(item) for item in value]
     if not is_marked(value):
-        return {key: as_json(each) for key, each in value.items()} if _is_plain_object(value) else readable(value)
+        return {key: as_json(item) for key, item in value.items()} if _is_plain_object(value) else readable(value)
     match next(iter(value)):
         case mark if mark in _LISTED:
             return as_json(value[mark])
         case "$python:dict":
-            return {str(as_json(key)): as_json(each) for key, each in value[_DICT]}
+            return {str(as_json(key)): as_json(item) for key, item in value[_DICT]}
         case "$python:bytes":
             return value[_BYTES]
         case "$python:object":
@@ -209,18 +211,18 @@ def as_json(value: Any) -> Json:
         case _ if "json" in value:
             return value["json"]
         case _:
-            raise ConfigurationFailure("there is no JSON of it: take it in a Python function", detail="")
+            raise ConfigurationFailure("the value is not JSON: only Python functions can use it", detail="")
 
 
 def json_or_document(document: Json) -> Json:
-    """The JSON of a document; the document itself where there is no JSON of the value."""
+    """Convert a document to plain JSON, or return it unchanged if that is not possible."""
     with suppress(ConfigurationFailure):
         return as_json(document)
     return document
 
 
 def json_text(document: bytes) -> bytes:
-    """The JSON of a document that is a text, as a text."""
+    """Convert a serialized document to serialized plain JSON."""
     if _MARK.encode() not in document:
         return document
     return json.dumps(json_or_document(json.loads(document)), separators=(",", ":")).encode()

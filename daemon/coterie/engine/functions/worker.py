@@ -1,7 +1,7 @@
-"""A process that calls functions for the engine, one at a time, for as long as the engine wants it.
+"""The worker process, which executes function calls for the engine one at a time.
 
-Started by `worker_pool.py`, perhaps with another interpreter than the engine's: beside the standard library it needs
-little of this package. Its socket to the engine is descriptor 3; stdout and stderr are pipes that the engine reads.
+`worker_pool.py` starts it, possibly with a different interpreter, so it imports little beyond the standard library.
+File descriptor 3 is its socket to the engine. stdout and stderr are pipes that the engine reads.
 """
 
 import logging  # noqa: TID251 - sets the level for the user's functions
@@ -29,11 +29,11 @@ from coterie.engine.model import Json, StepState
 CHANNEL: Final = 3
 TERMINATED: Final = 128 + signal.SIGTERM
 FUNCTIONS_MAX: Final = 1024
-_MESSAGE_BYTES_MAX: Final = 2**62  # the engine is trusted, and bounds what it sends
+_MESSAGE_BYTES_MAX: Final = 2**62  # the engine is trusted and limits its own messages
 
 
 def main() -> None:
-    """Serves calls until the engine hangs up, or says TERM."""
+    """Serve calls until the engine closes the socket or sends SIGTERM."""
     signal.signal(signal.SIGTERM, _terminate)
     for stream in (sys.stdout, sys.stderr):
         cast("Any", stream).reconfigure(line_buffering=True, errors="backslashreplace")
@@ -46,7 +46,7 @@ def main() -> None:
 
 
 def _show_logging() -> None:
-    """Puts what functions log into the run's log, from INFO on, unless their modules set up `logging` themselves."""
+    """Send log records of level INFO and above to the run's log, unless user code configures `logging` itself."""
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
     logging.lastResort = handler
@@ -54,12 +54,12 @@ def _show_logging() -> None:
 
 
 def _terminate(number: int, frame: object) -> NoReturn:
-    """The function's `finally` blocks run, for as long as the engine's grace lasts."""
+    """Exit via SystemExit, so that the function's `finally` blocks run during the grace period."""
     raise SystemExit(TERMINATED)
 
 
 class WorkerChannel:
-    """The worker's end of the socket. A question and its answer are not torn apart by threads of the function."""
+    """The worker's end of the socket. Thread-safe: a lock keeps each query paired with its response."""
 
     def __init__(self, stream: socket.socket) -> None:
         self._stream = stream
@@ -67,16 +67,15 @@ class WorkerChannel:
         self._lock = threading.RLock()
 
     def send(self, message: dict[str, Any]) -> None:
-        """One message."""
         self.send_body(messages.body_of(message))
 
     def send_body(self, body: bytes) -> None:
-        """One message that is JSON already."""
+        """Send a message that is already encoded."""
         with self._lock:
             self._stream.sendall(messages.header_of(body) + body)
 
     def receive(self) -> dict[str, Any] | None:
-        """The next message; None when the engine has hung up."""
+        """Return the next message, or None if the engine closed the socket."""
         while (message := self._reader.next(_MESSAGE_BYTES_MAX)) is None:
             data = self._stream.recv(messages.READ_BYTES)
             if not data:
@@ -85,61 +84,61 @@ class WorkerChannel:
         return message
 
     def beat(self, text: str) -> None:
-        """A sign of life; nothing is answered."""
+        """Send a heartbeat. There is no response."""
         self.send({"beat": text})
 
-    def ask(self, question: str, *arguments: Json) -> Json:
-        """Asks the engine, and returns its answer. Raises KeyError for a step that the execution does not have."""
+    def ask(self, method: str, *arguments: Json) -> Json:
+        """Query the engine and return the response. Raise KeyError for an unknown step."""
         with self._lock:
-            self.send({"ask": question, "arguments": list(arguments)})
-            answer = self.receive()
-        if answer is None:
+            self.send({"ask": method, "arguments": list(arguments)})
+            response = self.receive()
+        if response is None:
             raise SystemExit(TERMINATED)
-        if "unknown" in answer:
-            raise KeyError(answer["unknown"])
-        return answer["answer"]
+        if "unknown" in response:
+            raise KeyError(response["unknown"])
+        return response["answer"]
 
 
 class DistantRun:
-    """Implements `RunReader` by asking the engine."""
+    """A `RunReader` that forwards each call to the engine."""
 
     def __init__(self, channel: WorkerChannel) -> None:
         self._channel = channel
 
     def needs(self, step: str) -> tuple[str, ...]:
-        """The ids of the steps that it needs."""
+        """Return the IDs of the step's dependencies."""
         return tuple(self._channel.ask("needs", step))
 
     def state(self, step: str) -> StepState:
-        """The state of a step."""
+        """Return the state of a step."""
         return cast("StepState", self._channel.ask("state", step))
 
     def result(self, step: str) -> Json:
-        """The result of a step; None while it has not completed."""
+        """Return the result of a step, or None if it has not completed."""
         return restored(self._channel.ask("result", step))
 
     def parallel_results(self, step: str) -> list[Json]:
-        """The results of a map step's children so far."""
+        """Return the results of a map step's children so far."""
         return cast("list[Json]", restored(self._channel.ask("parallel_results", step)))
 
     def errors(self, step: str | None) -> list[Mapping[str, Json]]:
-        """Every failed attempt so far."""
+        """Return the failed attempts so far."""
         return cast("list[Mapping[str, Json]]", self._channel.ask("errors", step))
 
     def plan(self) -> Mapping[str, Json]:
-        """The plan of the execution."""
+        """Return the execution plan."""
         return cast("Mapping[str, Json]", self._channel.ask("plan"))
 
 
 def _answer(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
-    """Carries out one call; returns the answer's JSON."""
+    """Execute one call and return the encoded response."""
     os.environ.update(call["env"])
     try:
         result = messages.text_of(kept(_perform(channel, call), pickled_and_readable))
         if len(result) > call["bytes_max"]:
             raise ConfigurationFailure(
-                f"the result is {len(result)} bytes of JSON; the limit is {call['bytes_max']} (result_bytes_max): "
-                "write it to a file and return its name",
+                f"the result is {len(result)} bytes of JSON, over the limit of {call['bytes_max']} "
+                "(result_bytes_max): write it to a file and return the path",
                 detail="",
             )
         return b'{"result":' + result + b"}"
@@ -175,8 +174,8 @@ def _function(path: str, source_dir: str | None) -> Callable[..., Any]:
 
 
 def _typed(fields: dict[str, Any]) -> dict[str, Any]:
-    folders = {name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir")}
-    return {**fields, **folders, "item": restored(fields["item"])}
+    directories = {name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir")}
+    return {**fields, **directories, "item": restored(fields["item"])}
 
 
 def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -189,14 +188,14 @@ def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
         return value
     backend = getattr(function, "coterie_backend", "asyncio")
     if backend != "asyncio":
-        raise ConfigurationFailure(f"coterie_backend is {backend!r}; it can be 'asyncio' or 'trio'", detail="")
-    import asyncio  # noqa: TID251 - what users' async functions run on unless they say otherwise
+        raise ConfigurationFailure(f"coterie_backend must be 'asyncio' or 'trio', got {backend!r}", detail="")
+    import asyncio  # noqa: TID251 - the default backend for users' async functions
 
     return asyncio.run(_finished(value))
 
 
 async def _finished(value: Any) -> Any:
-    """The result of an async function, or the entries of an async generator."""
+    """Await a coroutine, or collect the items of an async generator."""
     if isawaitable(value):
         value = without_iterators(await value)
     return await gathered(value) if isinstance(value, AsyncIterator) else value

@@ -1,4 +1,4 @@
-"""One worker process, as the engine sees it."""
+"""The engine's handle to one worker process."""
 
 import socket
 from collections import deque
@@ -18,7 +18,7 @@ READY_BYTES_MAX: Final = 1024
 
 
 class WorkerDied(Exception):
-    """The process ended where it should have answered. `exit` is None where its supervisor was killed."""
+    """The worker process exited instead of responding. `exit` is None if its supervisor was killed."""
 
     def __init__(self, exit_: Exit | None) -> None:
         super().__init__("" if exit_ is None else str(exit_))
@@ -26,7 +26,7 @@ class WorkerDied(Exception):
 
 
 class Worker:
-    """Started once, then a conversation in messages; what it writes meanwhile goes to who calls it."""
+    """A worker process, with its message channel and captured output."""
 
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
@@ -39,7 +39,7 @@ class Worker:
 
     @property
     def alive(self) -> bool:
-        """Has it not ended? Its socket tells before its supervisor does."""
+        """Whether the process is running. The socket reveals an exit sooner than the supervisor does."""
         if self._ours is None or self._process is None or self._process.ended:
             return False
         try:
@@ -51,15 +51,15 @@ class Worker:
 
     @property
     def last_lines(self) -> list[str]:
-        """The last lines that the worker wrote."""
+        """The most recent lines of output."""
         return list(self._last)
 
     async def start(self, spawner: Spawner, argv: tuple[str, ...], env: Mapping[str, str], cwd: Path) -> None:
-        """Returns when it is ready. Raises CannotStart, WorkerDied."""
-        self._ours, theirs = socket.socketpair()
+        """Start the process and wait until it is ready. Raise CannotStart or WorkerDied."""
+        self._ours, child_socket = socket.socketpair()
         self._ours.setblocking(False)
-        with theirs:
-            command = SpawnedCommand(argv, env, cwd, channel=theirs.fileno())
+        with child_socket:
+            command = SpawnedCommand(argv, env, cwd, channel=child_socket.fileno())
             try:
                 self._process = await spawner.start(command, self._take)
             except SupervisorLost:
@@ -69,7 +69,7 @@ class Worker:
 
     @contextmanager
     def output_to(self, log: Callable[[str], None]) -> Generator[None]:
-        """Sends the worker's output to `log` while this is open; nothing is left over when it closes."""
+        """Send the worker's output to `log` within this context, and flush it on exit."""
         self._lines = LineSplitter()
         self._last.clear()
         self._log = log
@@ -77,7 +77,7 @@ class Worker:
             yield
         finally:
             if self._process is not None:
-                self._process.read_all()  # it wrote before it answered
+                self._process.read_all()  # the worker wrote its output before responding
             for line in self._lines.end():
                 self._tell(line)
             self._log = None
@@ -92,7 +92,7 @@ class Worker:
             self._log(line)
 
     async def send(self, message: dict[str, Any]) -> None:
-        """One message. Raises TypeError or ValueError for what is no JSON, WorkerDied."""
+        """Send a message. Raise TypeError or ValueError if it is not JSON, or WorkerDied."""
         assert self._ours is not None
         body = body_of(message)
         data = memoryview(header_of(body) + body)
@@ -105,7 +105,7 @@ class Worker:
                 await self._died()
 
     async def receive(self, bytes_max: int) -> dict[str, Any]:
-        """The next message. Raises WorkerDied, CannotStart."""
+        """Return the next message. Raise WorkerDied or CannotStart."""
         assert self._ours is not None
         while (message := self._reader.next(bytes_max)) is None:
             await anyio.wait_readable(self._ours)
@@ -126,7 +126,7 @@ class Worker:
             raise WorkerDied(None) from None
 
     async def close(self) -> None:
-        """Ends it: what is in the middle of a call gets SIGTERM and the grace; what waits for one ends by itself."""
+        """Stop the process. An idle worker exits by itself; a busy one gets SIGTERM and the grace period."""
         if self._ours is not None:
             self._ours.close()
         if self._process is not None:

@@ -1,4 +1,4 @@
-"""Processes that run Python functions, kept warm: the engine's side of `worker.py`."""
+"""A pool of reusable processes that run Python functions. This is the engine's side of `worker.py`."""
 
 import json
 import os
@@ -23,7 +23,7 @@ from coterie.engine.settings import EngineSettings
 from coterie.sandbox.spawner import CannotStart, Exit, Spawner
 
 IDLE_S: Final = 60.0
-"""A worker that nobody has used for so long is ended."""
+"""How long a worker may be idle before it is stopped."""
 
 _CONTEXT_FIELDS: Final = tuple(
     field.name for field in fields(ExecutionContext) if field.name not in ("run", "progress")
@@ -33,10 +33,10 @@ _QUESTIONS: Final = frozenset({"needs", "state", "result", "parallel_results", "
 
 @dataclass(frozen=True, slots=True)
 class WorkerCall:
-    """A call for a worker.
+    """A function call to execute in a worker.
 
-    `args` and `kwargs` may hold references (see binding.py); where both are None, results are passed. `python` is an
-    interpreter's path; None is the engine's own.
+    `args` and `kwargs` may contain references (see binding.py). If both are None, dependency results are passed.
+    `python` is the path of an interpreter, or None for the engine's.
     """
 
     function: str
@@ -47,17 +47,19 @@ class WorkerCall:
     python: str | None = None
 
     def message(self, bytes_max: int) -> dict[str, Any]:
-        """The call as the worker gets it."""
+        """Return the call as a protocol message."""
         context: dict[str, Any] = {name: getattr(self.context, name) for name in _CONTEXT_FIELDS}
         context.update(inputs=dict(self.context.inputs), variables=dict(self.context.variables))
-        folders = {name: None if context[name] is None else str(context[name]) for name in ("source_dir", "work_dir")}
+        directories = {
+            name: None if context[name] is None else str(context[name]) for name in ("source_dir", "work_dir")
+        }
         return {
             "function": self.function,
             "args": self.args,
             "kwargs": self.kwargs,
             "results": dict(self.results),
-            "context": {**context, **folders},
-            "source_dir": folders["source_dir"],
+            "context": {**context, **directories},
+            "source_dir": directories["source_dir"],
             "env": self.context.environment(),
             "bytes_max": bytes_max,
         }
@@ -67,9 +69,9 @@ _Key = tuple[str, str | None]
 
 
 class FunctionWorkers:
-    """Calls functions in processes of their own, one call at a time in each; a Resource of the engine.
+    """An engine Resource that runs functions in worker processes, one call per process at a time.
 
-    A worker serves one interpreter and one source tree, so that no modules of another one are in it.
+    Each worker is tied to one interpreter and one source tree, so modules from different trees never mix.
     """
 
     def __init__(self, settings: EngineSettings) -> None:
@@ -79,7 +81,7 @@ class FunctionWorkers:
         self._idled = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Ends workers that are idle for long, and all when it is cancelled."""
+        """Stop workers that stay idle too long, and stop all idle workers on cancellation."""
         task_status.started()
         try:
             while True:
@@ -98,52 +100,50 @@ class FunctionWorkers:
 
     @property
     def idle(self) -> int:
-        """The number of workers that wait for a call."""
+        """The number of idle workers."""
         return len(self._idle)
 
     async def call(self, spawner: Spawner, call: WorkerCall, log: Callable[[str], None]) -> Json:
-        """Calls the function in a worker and returns its result as JSON; each line that it writes goes to `log`.
+        """Call a function in a worker and return its result as JSON. Each line of output goes to `log`.
 
-        Raises what `function_failed` makes of its exception, ConfigurationFailure where no worker can be had, and
-        TemporaryFailure where the worker died. On cancellation the worker is ended, with all that it started.
+        Raise FunctionFailed if the function raises, ConfigurationFailure if no worker can be started, and
+        TemporaryFailure if the worker dies. On cancellation, the worker and its child processes are stopped.
         """
         try:
-            self._limiter.acquire_nowait()  # without a turn of the loop
+            self._limiter.acquire_nowait()  # avoid yielding to the event loop
         except anyio.WouldBlock:
             await self._limiter.acquire()
         try:
-            answer = await self._call(spawner, call, log)
+            response = await self._call(spawner, call, log)
         finally:
             self._limiter.release()
-        if "failed" in answer:
-            raise function_failed(answer["failed"])
-        return answer["result"]
+        if "failed" in response:
+            raise function_failed(response["failed"])
+        return response["result"]
 
     async def _call(self, spawner: Spawner, call: WorkerCall, log: Callable[[str], None]) -> dict[str, Any]:
         worker = await self._worker(spawner, call)
         try:
-            answer = await self._conversation(worker, call, log)
+            response = await self._conversation(worker, call, log)
         except WorkerDied as error:
             await worker.close()
             raise _died(error.exit, worker.last_lines) from None
-        except BaseException:  # also when cancelled: it is in the middle of a call, and can serve no other
+        except BaseException:  # includes cancellation: a worker interrupted mid-call cannot be reused
             await worker.close()
             raise
         self._idle.append((anyio.current_time(), _key(call), worker))
         self._idled.set()
-        return answer
+        return response
 
     async def _conversation(self, worker: Worker, call: WorkerCall, log: Callable[[str], None]) -> dict[str, Any]:
-        """Speaks with a worker from the call to its answer; questions of the function in between are answered."""
+        """Send a call and handle the worker's heartbeats and queries until its response arrives."""
         bytes_max = self._settings.result_bytes_max
         with worker.output_to(log):
             try:
                 await worker.send(call.message(bytes_max))
             except (TypeError, ValueError) as error:
                 await worker.close()
-                raise ConfigurationFailure(
-                    f"an argument is no JSON, so it cannot be passed: {error}", detail=""
-                ) from None
+                raise ConfigurationFailure(f"cannot pass an argument that is not JSON: {error}", detail="") from None
             while True:
                 message = await worker.receive(bytes_max + SLACK_BYTES)
                 if "beat" in message:
@@ -155,10 +155,10 @@ class FunctionWorkers:
 
     async def _worker(self, spawner: Spawner, call: WorkerCall) -> Worker:
         key = _key(call)
-        for place in range(len(self._idle) - 1, -1, -1):
-            if self._idle[place][1] == key:
-                worker = self._idle[place][2]
-                del self._idle[place]
+        for index in range(len(self._idle) - 1, -1, -1):
+            if self._idle[index][1] == key:
+                worker = self._idle[index][2]
+                del self._idle[index]
                 if worker.alive:
                     return worker
                 await worker.close()
@@ -169,23 +169,23 @@ class FunctionWorkers:
 
     async def _start(self, spawner: Spawner, call: WorkerCall) -> Worker:
         python = call.python or sys.executable
-        folder = call.context.source_dir or Path.cwd()
+        working_dir = call.context.source_dir or Path.cwd()
         worker = Worker(self._settings.grace_s)
         try:
-            await worker.start(spawner, _argv(python), {**self._settings.env}, folder)
+            await worker.start(spawner, _argv(python), {**self._settings.env}, working_dir)
         except CannotStart as error:
             await worker.close()
             raise ConfigurationFailure(f"Python functions cannot be run with {python}: {error}", detail="") from None
         except WorkerDied as error:
             await worker.close()
             raise ConfigurationFailure(
-                f"Python functions cannot be run with {python}: it ended with {error.exit}",
+                f"Python functions cannot be run with {python}: it exited with {error.exit}",
                 detail="\n".join(worker.last_lines),
             ) from None
         except TimeoutError:
             await worker.close()
-            raise TemporaryFailure(f"{python} did not start in {START_S_MAX:g} s", detail="") from None
-        except BaseException:  # also when cancelled: nobody else knows of the process
+            raise TemporaryFailure(f"{python} did not start within {START_S_MAX:g} s", detail="") from None
+        except BaseException:  # includes cancellation: nothing else would stop the process
             await worker.close()
             raise
         return worker
@@ -197,11 +197,15 @@ def _key(call: WorkerCall) -> _Key:
 
 
 def _argv(python: str) -> tuple[str, ...]:
-    """Ours comes last on the worker's path: its own packages go before. Ours is loaded before the user's modules."""
-    own = [str(Path(package.__path__[0]).parent) for package in (coterie, coterie_protocols)]
-    paths = [*sys.path, *own] if python == sys.executable else own
+    """Build the worker's command line.
+
+    Our packages go last on `sys.path`, so that the interpreter's own take precedence, but are imported before user
+    code.
+    """
+    package_roots = [str(Path(package.__path__[0]).parent) for package in (coterie, coterie_protocols)]
+    paths = [*sys.path, *package_roots] if python == sys.executable else package_roots
     code = (
-        # Until the working folder is off the path, a json.py in it would be taken for the library's.
+        # Remove the working directory first, or a json.py in it would shadow the standard library.
         "import sys; sys.path.remove('') if '' in sys.path else None;"
         "import json; paths = json.loads(sys.argv.pop());"
         "sys.path += [path for path in paths if path and path not in sys.path];"
@@ -210,28 +214,31 @@ def _argv(python: str) -> tuple[str, ...]:
     return python, "-c", code, json.dumps(paths)
 
 
-def _reply(context: ExecutionContext, question: str, arguments: list[Any]) -> dict[str, Any]:
-    if question not in _QUESTIONS:
-        raise ValueError(f"a worker asked {question!r}")
+def _reply(context: ExecutionContext, method: str, arguments: list[Any]) -> dict[str, Any]:
+    if method not in _QUESTIONS:
+        raise ValueError(f"unknown query from a worker: {method!r}")
     try:
-        answer = getattr(context.run, question)(*arguments)
+        response = getattr(context.run, method)(*arguments)
     except KeyError as error:
         return {"unknown": str(error.args[0])}
-    return {"answer": answer}
+    return {"answer": response}
 
 
 def _died(exit_: Exit | None, last_lines: list[str]) -> TemporaryFailure:
-    how = "was killed along with its supervisor" if exit_ is None else f"died in the middle of the call: {exit_}"
-    hint = "; if nothing in it sent that, the kernel may have run out of memory" if exit_ and exit_.signal == 9 else ""
-    return TemporaryFailure(f"the process of the function {how}{hint}", detail="\n".join(last_lines))
+    cause = "was killed along with its supervisor" if exit_ is None else f"died during the call: {exit_}"
+    hint = "; it may have been killed because the system ran out of memory" if exit_ and exit_.signal == 9 else ""
+    return TemporaryFailure(f"the function's worker process {cause}{hint}", detail="\n".join(last_lines))
 
 
 class FunctionFailed(StepFailed):
-    """A function raised in a worker. Its own type is named like the exception there, for retries go by that too."""
+    """A function raised an exception in a worker.
+
+    A subclass is created with the original exception's name, because retry rules can match on names.
+    """
 
 
 def function_failed(failure: dict[str, Any]) -> FunctionFailed:
-    """The exception for a `Failure.to_json()` that a worker sent."""
+    """Rebuild an exception from the `Failure.to_json()` that a worker sent."""
     kind: type[FunctionFailed] = type(str(failure["type"]), (FunctionFailed,), {"__module__": __name__})
     error_class: ErrorClass = failure["class"]
     return kind(str(failure["message"]), error_class, failure.get("retry_after_s"), str(failure["detail"]))

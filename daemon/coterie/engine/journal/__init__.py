@@ -1,1 +1,1 @@
-"""Keeps executions in one SQLite file. Decides nothing about them."""
+"""Storage of executions in a SQLite file. Contains no scheduling logic."""

@@ -1,4 +1,4 @@
-"""The faults of a journal, described to the person who can mend them."""
+"""Journal errors, with hints for fixing them."""
 
 import sqlite3
 from collections.abc import Generator
@@ -8,73 +8,72 @@ from coterie.store.errors import explained, is_damage
 from coterie.system.disk import DiskFailed
 from coterie_protocols.errors import UserError
 
-_NOT_WHAT_WAS_WRITTEN = ("Could not decode to UTF-8", "malformed JSON")  # these have no code of their own
+_NOT_WHAT_WAS_WRITTEN = ("Could not decode to UTF-8", "malformed JSON")  # SQLite has no error codes for these
 
 
 class KeyTaken(UserError):
-    """An execution was submitted with that key already; `execution` is its id."""
+    """The key is already used by another execution, whose ID is `execution`."""
 
     code = "key-taken"
 
     def __init__(self, key: str, execution: str, workflow: str = "") -> None:
-        of = f" of {workflow}" if workflow else ""
-        hint = "use another key" + (", with the name of the workflow in it for instance" if workflow else "")
-        super().__init__(f"execution {execution}{of} was submitted with the key {key!r} before", hint)
+        workflow_suffix = f" of {workflow}" if workflow else ""
+        hint = "use another key" + (", for example one that includes the workflow name" if workflow else "")
+        super().__init__(f"execution {execution}{workflow_suffix} was already submitted with the key {key!r}", hint)
         self.key = key
         self.execution = execution
 
 
 class JournalInUse(UserError):
-    """Another engine keeps its executions in the same file."""
+    """Another engine is using the same journal file."""
 
     code = "journal-in-use"
     exit_code = 75
 
 
 class JournalFailed(DiskFailed):
-    """The journal cannot be read or written; what was being written is undone whole."""
+    """The journal cannot be read or written. Any write in progress is rolled back."""
 
     code = "journal-failed"
 
 
 class JournalDamaged(JournalFailed):
-    """The file's content is not what was written."""
+    """The journal file is corrupt."""
 
     code = "journal-damaged"
 
 
 @contextmanager
-def journal_errors(place: str) -> Generator[None]:
-    """Turns what the disk, the file or another program did into `JournalFailed`; our own mistakes pass unchanged.
+def journal_errors(location: str) -> Generator[None]:
+    """Convert disk, file and locking errors to `JournalFailed`. Programming errors propagate unchanged.
 
-    `place` is the path of the file.
+    `location` names the file in messages.
     """
     try:
         yield
     except sqlite3.Error as error:
-        failure = failure_of(place, error)
+        failure = failure_of(location, error)
         if failure is None:
             raise
         raise failure from error
     except OSError as error:
         raise JournalFailed(
-            f"{place} cannot be opened or written: {error.strerror}",
-            "check that its folder exists, that this user may write there, and that the disk has room",
+            f"cannot open or write {location}: {error.strerror}",
+            "check that its directory exists and is writable, and that the disk is not full",
         ) from error
 
 
-def damaged(place: str, what: str) -> JournalDamaged:
-    """The failure of a file whose content is not what was written."""
+def damaged(location: str, reason: str) -> JournalDamaged:
     return JournalDamaged(
-        f"{place} is damaged or no journal: {what}",
-        "stop the engine, move this file and those that begin with its name elsewhere, and put a backup in their place "
-        "if there is one; without one the engine begins anew and knows none of its executions",
+        f"{location} is damaged or is not a journal: {reason}",
+        "stop the engine, move away this file and all files that start with its name, and restore a backup if "
+        "you have one; without a backup the engine starts with an empty journal",
     )
 
 
-def failure_of(place: str, error: sqlite3.Error) -> JournalFailed | None:
-    """Explains `error` to the user; None if it is a mistake of ours."""
+def failure_of(location: str, error: sqlite3.Error) -> JournalFailed | None:
+    """Return a user-facing error for `error`, or None if it indicates a bug."""
     if is_damage(error) or str(error).startswith(_NOT_WHAT_WAS_WRITTEN):
-        return damaged(place, str(error))
-    told = explained(place, error, "only one engine")
-    return None if told is None else JournalFailed(*told)
+        return damaged(location, str(error))
+    explanation = explained(location, error, "only one engine")
+    return None if explanation is None else JournalFailed(*explanation)

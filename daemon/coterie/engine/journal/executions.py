@@ -1,4 +1,4 @@
-"""Looks executions up: by id, by prefix, by key, by what state they are in."""
+"""Lookup of executions by ID, ID prefix, key or state."""
 
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
@@ -14,8 +14,8 @@ from coterie_protocols.errors import NotFound, UserError
 
 PREFIX_CHARS_MIN: Final = 4
 CANDIDATES_MAX: Final = 5
-NUMBERS_MAX: Final = 10_000  # ids whose number is remembered
-DOCUMENT_BYTES_MAX: Final = 64 * 1024 * 1024  # documents that are remembered; running executions hold them anyway
+NUMBERS_MAX: Final = 10_000  # size of the cache from ID to row number
+DOCUMENT_BYTES_MAX: Final = 64 * 1024 * 1024  # size of the document cache; running executions hold theirs anyway
 
 _LAST: Final = {
     "@last": EXECUTIONS + "ORDER BY e.number DESC LIMIT 1",
@@ -28,7 +28,7 @@ _UNFINISHED: Final = EXECUTIONS + "WHERE e.state IN ('pending', 'running', 'paus
 
 
 class ExecutionRecords:
-    """The executions in `file`, with the documents of their workflows."""
+    """The execution records and workflow documents in `file`."""
 
     def __init__(self, file: JournalFile) -> None:
         self._file = file
@@ -36,10 +36,10 @@ class ExecutionRecords:
         self._documents = BoundedCache[str, bytes](max_weight=DOCUMENT_BYTES_MAX)
 
     def number(self, id_: str) -> int:
-        """The number under which the rows of an execution are kept. Raises NotFound."""
-        known = self._numbers.get(id_)
-        if known is not None:
-            return known
+        """Return the internal number that keys an execution's rows. Raise NotFound."""
+        cached = self._numbers.get(id_)
+        if cached is not None:
+            return cached
         row = self._file.one("SELECT number FROM execution WHERE id = ?", (id_,))
         if row is None:
             raise _unknown(id_)
@@ -47,14 +47,14 @@ class ExecutionRecords:
         return int(row[0])
 
     def add(self, record: ExecutionRecord) -> int:
-        """Inserts a new execution, within a transaction; returns its number.
+        """Insert an execution and return its number. Must be called in a transaction.
 
-        It gets the key of the one that it runs again. Raises KeyTaken where another has it.
+        A rerun takes over the key of its origin. Raise KeyTaken if any other execution has the key.
         """
         if record.key is not None:
-            taken = self._file.one("SELECT id FROM execution WHERE key = ?", (record.key,))
-            if taken is not None and taken[0] != record.origin:
-                raise KeyTaken(record.key, str(taken[0]))
+            key_owner = self._file.one("SELECT id FROM execution WHERE key = ?", (record.key,))
+            if key_owner is not None and key_owner[0] != record.origin:
+                raise KeyTaken(record.key, str(key_owner[0]))
             self._file.connection.execute("UPDATE execution SET key = NULL WHERE key = ?", (record.key,))
         connection = self._file.connection
         number = connection.execute(PUT_EXECUTION, execution_values(record, self._plan(record))).lastrowid
@@ -63,50 +63,52 @@ class ExecutionRecords:
         return number
 
     def added(self, record: ExecutionRecord, number: int) -> None:
-        """Notes an added execution; call it when the transaction of `add` is durable."""
+        """Cache a new execution. Call this after the transaction of `add` has been committed."""
         self._numbers.put(record.id, number)
         self._documents.put(record.plan_hash, record.document, len(record.document))
 
     def forget(self, id_: str) -> None:
-        """The execution is gone."""
+        """Remove a deleted execution from the cache."""
         self._numbers.discard(id_)
 
     def get(self, id_: str) -> ExecutionRecord:
-        """One execution. Raises NotFound."""
+        """Return the execution with this ID. Raise NotFound."""
         return self._only(EXECUTIONS + "WHERE e.id = ?", id_)
 
     def find(self, prefix: str) -> ExecutionRecord:
-        """One by a unique prefix of its id, `@last` or `@last-failed`. Raises NotFound, UserError."""
+        """Return the execution that matches a unique ID prefix, `@last` or `@last-failed`. Raise NotFound or
+        UserError.
+        """
         if prefix in _LAST:
             rows = self._file.all(_LAST[prefix])
             if not rows:
-                raise NotFound(f"there is no execution to be {prefix}", "see `coterie workflow list`")
+                raise NotFound(f"no execution matches {prefix}", "see `coterie workflow list`")
             return self._record(rows[0])
         return self.get(self._whole_id(prefix))
 
     def by_key(self, key: str) -> ExecutionRecord | None:
-        """The execution that was submitted with that key."""
+        """Return the execution submitted with `key`, if any."""
         rows = self._file.all(EXECUTIONS + "WHERE e.key = ?", (key,))
         return self._record(rows[0]) if rows else None
 
     def newest(self, limit: int, workflow: str | None) -> list[ExecutionRecord]:
-        """The newest first, without their documents."""
+        """Return executions, newest first, without their documents."""
         where, values = ("", ()) if workflow is None else ("WHERE e.workflow = ? ", (workflow,))
         rows = self._file.all(f"{EXECUTIONS}{where}ORDER BY e.number DESC LIMIT ?", (*values, limit))
         with self.decoding():
             return [execution_record(row, b"") for row in rows]
 
     def unfinished(self) -> list[ExecutionRecord]:
-        """The executions that have not ended, the oldest first."""
+        """Return the unfinished executions, oldest first."""
         return [self._record(row) for row in self._file.all(_UNFINISHED)]
 
     def sources(self) -> set[str]:
-        """The source trees of all executions, ended or not."""
+        """Return the source trees of all executions, finished or not."""
         return {source for (source,) in self._file.all("SELECT DISTINCT source FROM execution WHERE source NOT NULL")}
 
     @contextmanager
     def decoding(self) -> Generator[None]:
-        """Rows that are not what was written are the file's fault, not ours."""
+        """Report rows that cannot be decoded as file corruption rather than as a bug."""
         try:
             yield
         except (ValueError, TypeError, RecursionError) as error:
@@ -114,14 +116,12 @@ class ExecutionRecords:
 
     def _whole_id(self, prefix: str) -> str:
         if len(prefix) < PREFIX_CHARS_MIN:
-            raise UserError(
-                f"{prefix!r} is too short for the beginning of an id", f"give at least {PREFIX_CHARS_MIN} characters"
-            )
+            raise UserError(f"ID prefix {prefix!r} is too short", f"use at least {PREFIX_CHARS_MIN} characters")
         rows = self._file.all(_WITH_PREFIX, (prefix, prefix, CANDIDATES_MAX + 1))
         if not rows:
             raise _unknown(prefix)
         if len(rows) > 1 and rows[0][0] != prefix:
-            raise UserError(f"{_several(rows)} begin with {prefix!r}", "give more characters of the id")
+            raise UserError(f"ID prefix {prefix!r} is ambiguous: it matches {_several(rows)}", "use a longer prefix")
         return str(rows[0][0])
 
     def _only(self, sql: str, id_: str) -> ExecutionRecord:
@@ -136,13 +136,13 @@ class ExecutionRecords:
             return execution_record(row, document)
 
     def _plan(self, record: ExecutionRecord) -> int:
-        """The number of the workflow's document, which is stored unless it was."""
+        """Store the workflow document unless it already exists, and return its number."""
         row = self._file.one(
             "SELECT number, document = ? FROM plan WHERE hash = ?", (record.document, record.plan_hash)
         )
         if row is not None:
             if not row[1]:
-                raise ValueError(f"plan hash {record.plan_hash} names another document")
+                raise ValueError(f"plan hash {record.plan_hash} already belongs to a different document")
             return int(row[0])
         sql = "INSERT INTO plan (hash, document) VALUES (?, ?)"
         number = self._file.connection.execute(sql, (record.plan_hash, record.document)).lastrowid
@@ -163,5 +163,5 @@ def _unknown(id_: str) -> NotFound:
 
 
 def _several(rows: Sequence[Row]) -> str:
-    shown = ", ".join(f"{id_} ({workflow})" for id_, workflow in rows[:CANDIDATES_MAX])
-    return shown + (" and more" if len(rows) > CANDIDATES_MAX else "")
+    listing = ", ".join(f"{id_} ({workflow})" for id_, workflow in rows[:CANDIDATES_MAX])
+    return listing + (" and more" if len(rows) > CANDIDATES_MAX else "")

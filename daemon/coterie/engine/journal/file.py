@@ -1,4 +1,4 @@
-"""The database file of a journal: whose it is, how safely it is written, how far its schema has come."""
+"""The journal's database file: locking, durability and schema migration."""
 
 import fcntl
 import os
@@ -15,25 +15,30 @@ from coterie.store.errors import StoreFailed
 from coterie.store.opening import create_private, refuse_newer, shipped, sync_directory, upgrade
 
 Durability = Literal["strict", "relaxed", "none"]
-"""How safe a commit is. strict: it outlives a power cut. relaxed: it outlives the death of the process, and a power
-cut may take the last few, the newest first. none: a power cut may damage the file."""
+"""The durability of a commit.
+
+strict: survives a power loss.
+relaxed: survives a process crash, but a power loss may lose the most recent commits.
+none: a power loss may corrupt the file.
+"""
 
 APPLICATION_ID: Final = 0x436F744A
 MIGRATIONS: Final = "coterie.engine.journal"
-"""The package with the migrations of the journal."""
-BUSY_TIMEOUT_S: Final = 0.25  # the whole engine waits meanwhile, and nobody else has business here
-WAL_PAGES: Final = 1_000  # a commit that makes the write-ahead log longer than this copies it into the database
+"""The package that contains the journal's migrations."""
+BUSY_TIMEOUT_S: Final = 0.25  # short, because it blocks the whole engine and no other process should hold the lock
+WAL_PAGES: Final = 1_000  # a commit that grows the write-ahead log (WAL) beyond this triggers a checkpoint
 LOG_COMMITS: Final = 32
-"""After so many synced commits the write-ahead log is copied into the database, and written again from its beginning.
+"""The number of synced commits after which the WAL is checkpointed and reused from the start.
 
-To sync a file that has grown takes twice as long as to sync one that was overwritten: the file system commits, too.
+Syncing a file that has grown takes twice as long as syncing one that was overwritten, because the file system must also
+commit metadata.
 """
-WAL_BYTES_KEPT: Final = 16 * 1024 * 1024  # a log that grew beyond this in one burst is cut back
-WAL_IDLE_BYTES_MAX: Final = 256 * 1024  # what may stay in the log while nothing runs
+WAL_BYTES_KEPT: Final = 16 * 1024 * 1024  # a WAL that grew beyond this in a burst is truncated
+WAL_IDLE_BYTES_MAX: Final = 256 * 1024  # maximum WAL size while the engine is idle
 CACHE_KIB: Final = 16 * 1024
 STATEMENTS_MAX: Final = 128
-QUICK_CHECK_BYTES_MAX: Final = 32 * 1024 * 1024  # larger files are read through only when somebody asks
-VACUUM_PAGES_MAX: Final = 256  # given back to the file system in one go
+QUICK_CHECK_BYTES_MAX: Final = 32 * 1024 * 1024  # larger files are checked only on request
+VACUUM_PAGES_MAX: Final = 256  # pages released to the file system per call
 PROBLEMS_MAX: Final = 20
 _WRITE_AHEAD: Final = "PRAGMA journal_mode = WAL"
 _SYNCHRONOUS: Final[dict[Durability, str]] = {"strict": "FULL", "relaxed": "NORMAL", "none": "OFF"}
@@ -43,30 +48,33 @@ Row = tuple[Any, ...]
 
 
 class JournalFile:
-    """The one connection to `path`, created with mode 0600 if need be, locked against other engines; None is memory.
+    """The single connection to the database at `path`, or to an in-memory database if `path` is None.
 
-    Raises JournalInUse, JournalFailed, JournalDamaged. One thread at a time writes; the threads of steps may read.
+    The file is created with mode 0600 if necessary and locked against other engines. Only one thread may write at a
+    time, but step threads may read. Raises JournalInUse, JournalFailed or JournalDamaged.
     """
 
     def __init__(self, path: Path | None, durability: Durability) -> None:
         self.path = path
-        self.place = "the journal in memory" if path is None else str(path)
+        self.place = "the in-memory journal" if path is None else str(path)
         self._closed = False
         self._commits = 0
-        self._reading = Lock()  # from Python 3.12 on, threads that run the same query get each other's rows
+        self._reading = Lock()  # since Python 3.12, threads that run the same query can get each other's rows
         if path is not None and path.is_dir():
-            raise JournalFailed(f"{path} is a folder", "name a file in it for the journal")
+            raise JournalFailed(f"{path} is a directory", "specify a file path for the journal")
         self._lock = None if path is None else _locked(path)
         try:
             self.durability = durability
             self.connection = self._open(durability)
-            finalize(self, self.connection.close)  # engines without a file are seldom closed by who made them
-        except BaseException:  # also at Ctrl+C: who catches it may open the journal again
+            finalize(self, self.connection.close)  # in-memory engines are rarely closed explicitly
+        except BaseException:  # includes Ctrl+C: the caller may catch it and reopen the journal
             self._unlock()
             raise
 
     def all(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
-        """All rows of a query; no read transaction is left open. Results are read after the end of an engine, too."""
+        """Return all rows of a query, leaving no read transaction open. Also works after `close`, for reading
+        results.
+        """
         with self._reading, journal_errors(self.place):
             if not self._closed or self.path is None:
                 return self.connection.execute(sql, values).fetchall()
@@ -74,31 +82,31 @@ class JournalFile:
                 return connection.execute(sql, values).fetchall()
 
     def one(self, sql: str, values: Sequence[object] = ()) -> Row | None:
-        """The first row of a query."""
+        """Return the first row of a query, or None."""
         rows = self.all(sql, values)
         return rows[0] if rows else None
 
     def integer(self, sql: str, values: Sequence[object] = ()) -> int:
-        """The first column of the first row of a query that always has one."""
+        """Return the first column of the first row of a query that always yields one."""
         rows = self.all(sql, values)
         return int(rows[0][0])
 
     @contextmanager
     def transaction(self, *, sync: bool = True) -> Generator[sqlite3.Connection]:
-        """All of it or nothing; durable when it is left, without `sync` when the next one is."""
+        """Run an atomic transaction. It is durable on exit or, without `sync`, once the next synced commit is."""
         connection = self.connection
-        lazily = not sync and self.durability == "strict"
+        defer_sync = not sync and self.durability == "strict"
         with journal_errors(self.place):
-            if lazily:  # the sync of a later commit takes all of the log with it
+            if defer_sync:  # a later synced commit flushes the entire WAL
                 connection.execute("PRAGMA synchronous = NORMAL")
             try:
                 connection.execute("BEGIN IMMEDIATE")
                 yield connection
                 connection.execute("COMMIT")
             finally:
-                if connection.in_transaction:  # SQLite may have rolled back by itself
+                if connection.in_transaction:  # SQLite may already have rolled back
                     connection.execute("ROLLBACK")
-                if lazily:
+                if defer_sync:
                     connection.execute("PRAGMA synchronous = FULL")
             if sync and self.durability == "strict":
                 self._rewind_log()
@@ -109,30 +117,30 @@ class JournalFile:
             self._checkpoint("PASSIVE")
 
     def _checkpoint(self, mode: str) -> None:
-        # On a full disk the log stays what it is, and every commit is in it: the next one tells of the disk.
+        # On a full disk the WAL stays intact and still holds every commit. The next commit reports the error.
         with suppress(sqlite3.OperationalError):
             self.connection.execute(f"PRAGMA wal_checkpoint({mode})")
 
     def used_bytes(self) -> int:
-        """The size of the database without what is free in it."""
+        """Return the size of the database, excluding free pages."""
         pages = self.integer("PRAGMA page_count") - self.integer("PRAGMA freelist_count")
         return pages * self.integer("PRAGMA page_size")
 
     def tidy(self) -> bool:
-        """Copies a long log into the database and gives free pages back; says whether there is more to give back."""
+        """Checkpoint a large WAL and release some free pages. Return whether more free pages remain."""
         if self.path is None:
             return False
         free = self.integer("PRAGMA freelist_count")
         if free > 0:
-            with journal_errors(self.place):  # a script: a cursor would stop after one page
+            with journal_errors(self.place):  # executescript, because a cursor would stop after one page
                 self.connection.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES_MAX})")
-        more = self.integer("PRAGMA freelist_count") > 0
-        if (free > 0 and not more) or self._log_bytes() > WAL_IDLE_BYTES_MAX:
+        has_more = self.integer("PRAGMA freelist_count") > 0
+        if (free > 0 and not has_more) or self._log_bytes() > WAL_IDLE_BYTES_MAX:
             self.all("PRAGMA wal_checkpoint(TRUNCATE)")
-        return more
+        return has_more
 
     def quick_check(self) -> tuple[str, ...]:
-        """Lists the damage to the file, at most PROBLEMS_MAX findings; empty when all is well. Reads every page."""
+        """Return up to PROBLEMS_MAX integrity problems, or an empty tuple. Reads every page."""
         try:
             rows = self.all(f"PRAGMA quick_check({PROBLEMS_MAX})")
         except JournalDamaged as failure:
@@ -140,12 +148,12 @@ class JournalFile:
         return tuple(str(row[0]) for row in rows if row[0] != "ok")
 
     def close(self) -> None:
-        """Puts the log into the database, where there is room, and lets go of the file. May be called again."""
+        """Checkpoint the WAL if disk space allows, then close and unlock the file. Idempotent."""
         if self._closed:
             return
         self._closed = True
         if self.path is None:
-            return  # it lives as long as somebody may ask for results
+            return  # keep an in-memory database open, since results may still be read
         try:
             self._checkpoint("TRUNCATE")
         finally:
@@ -161,11 +169,11 @@ class JournalFile:
                 timeout=BUSY_TIMEOUT_S,
                 isolation_level=None,
                 cached_statements=STATEMENTS_MAX,
-                check_same_thread=False,  # an engine may be made in one thread and run in another
+                check_same_thread=False,  # an engine may be created in one thread and run in another
             )
             try:
                 self._prepare(connection, durability)
-            except BaseException:  # as above
+            except BaseException:  # includes Ctrl+C
                 connection.close()
                 raise
         return connection
@@ -174,14 +182,14 @@ class JournalFile:
         tables: int = connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
         owner: int = connection.execute("PRAGMA application_id").fetchone()[0]
         if tables and owner != APPLICATION_ID:
-            raise JournalFailed(f"{self.place} is a database of another program", "name another file for the journal")
+            raise JournalFailed(f"{self.place} is another program's database", "use a different file for the journal")
         try:
             refuse_newer(connection, self.path or Path(self.place), shipped(MIGRATIONS))
         except StoreFailed as failure:
             raise JournalFailed(failure.message, failure.hint) from failure
-        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # counts before the first table alone
+        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # effective only before the first table is created
         connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-        connection.execute("PRAGMA cell_size_check = ON")  # finds damaged pages as they are read
+        connection.execute("PRAGMA cell_size_check = ON")  # detects corrupt pages as they are read
         connection.execute("PRAGMA trusted_schema = OFF")
         if self.path is not None:
             self._write_ahead(connection, durability)
@@ -194,8 +202,8 @@ class JournalFile:
         mode: str = connection.execute(_WRITE_AHEAD).fetchone()[0]
         if mode != "wal":
             raise JournalFailed(
-                f"the file system of {self.place} cannot hold a write-ahead log",
-                "name a file on a local disk for the journal; network file systems do not do",
+                f"the file system of {self.place} does not support a write-ahead log",
+                "put the journal on a local disk; network file systems are not supported",
             )
         connection.execute(f"PRAGMA synchronous = {_SYNCHRONOUS[durability]}")
         connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
@@ -220,13 +228,13 @@ class JournalFile:
 
 
 def _locked(path: Path) -> int:
-    """The descriptor of a file beside `path` that this process alone holds, until it closes it or dies.
+    """Lock a file next to `path` and return its descriptor. The lock lasts until it is closed or the process exits.
 
-    Not of the database itself: to close any descriptor of that would drop the locks that SQLite has on it.
+    The database itself is not used, because closing any descriptor to it would drop SQLite's locks.
     """
-    beside = path.with_name(f"{path.name}.lock")
-    with journal_errors(str(beside)):
-        lock = os.open(beside, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    lock_path = path.with_name(f"{path.name}.lock")
+    with journal_errors(str(lock_path)):
+        lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.ftruncate(lock, 0)
@@ -235,13 +243,13 @@ def _locked(path: Path) -> int:
         owner = os.pread(lock, 32, 0).decode(errors="replace").strip()
         os.close(lock)
         raise JournalInUse(
-            f"another engine uses {path}" + (f" (process {owner})" if owner else ""),
-            "share one engine in a program, by `await etl.execute_on(engine, ...)`; else submit to the other one, "
-            "or end it, or give this one a file of its own",
+            f"another engine is using {path}" + (f" (process {owner})" if owner else ""),
+            "within one program, share an engine with `await etl.execute_on(engine, ...)`; otherwise submit to "
+            "the other engine, stop it, or use a separate journal file",
         ) from None
     except OSError as error:
         os.close(lock)
         raise JournalFailed(
-            f"{beside} cannot be locked: {error.strerror}", "name a file on a local disk with room for the journal"
+            f"cannot lock {lock_path}: {error.strerror}", "put the journal on a local disk with free space"
         ) from error
     return lock

@@ -1,4 +1,4 @@
-"""The records of executions, and the port through which the engine keeps them."""
+"""Execution records and the `Journal` interface that stores them."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -8,28 +8,28 @@ from coterie.engine.model import Json, RunState, StepState
 
 NoteKind = Literal[
     "failed",  # an attempt failed: body has class, message, detail, attempt, retry_at_ms or None
-    "lost",  # an attempt was running when the engine died
+    "lost",  # an attempt was running when the engine crashed
     "paused",
     "resumed",
-    "cancelled",  # asked for: body has reason
-    "skipped",  # by a person
-    "reset",  # tried again by a person
+    "cancelled",  # cancellation was requested: body has reason
+    "skipped",  # by a user
+    "reset",  # retried by a user
     "signalled",  # body has name and data
     "answered",  # an input step: body has value
-    "asked",  # an input step waits: body has form and deadline_ms
+    "asked",  # an input step is waiting: body has form and deadline_ms
     "expanded",  # a map step: body has first (position) and items
     "compensated",  # body has state and message
-    "code-changed",  # resumed with other code than it began with: body has functions
-    "received",  # a wait step has had a signal: body has seq, the number of the note of that signal
-    "waiting",  # a wait step waits for a time: body has until_ms
+    "code-changed",  # resumed after its code changed: body has functions
+    "received",  # a wait step received a signal: body has seq, the sequence number of the signal's note
+    "waiting",  # a wait step is waiting for a time: body has until_ms
 ]
 
 
 @dataclass(frozen=True, slots=True)
 class ExecutionRecord:
-    """One execution of a workflow, as accepted. Times are Unix milliseconds; what is None has not happened.
+    """The stored record of an execution. Times are Unix milliseconds, or None if the event has not happened.
 
-    `document` is the canonical JSON of its WorkflowSpec and `plan_hash` its name. `key` makes submitting idempotent.
+    `document` is the canonical JSON of the WorkflowSpec and `plan_hash` its hash. `key` makes submission idempotent.
     `origin` is the execution that this one reruns. `code` maps function names to fingerprints of their code.
     """
 
@@ -56,10 +56,11 @@ class ExecutionRecord:
 
 @dataclass(slots=True)
 class StepRow:
-    """The record of one step, by its position in the plan; children of a map follow after the plan's own steps.
+    """The stored state of the step at `position`. Map children are numbered after the plan's steps.
 
-    `attempt` counts every start, `lost` those that died with the engine. `due_ms`: when a failed one is tried again.
-    `result` is JSON, and None where `result_blob` names a blob that holds it. `arm` is what a conditional step chose.
+    `attempt` counts all starts, and `lost` those interrupted by an engine crash. `due_ms` is the time of the next
+    retry. `result` is JSON, or None if it is stored in the blob `result_blob`. `arm` is the branch that a conditional
+    step chose.
     """
 
     position: int
@@ -80,7 +81,7 @@ class StepRow:
 
 @dataclass(frozen=True, slots=True)
 class KeptNote:
-    """Something out of the ordinary run of things, in the order in which it happened. `position` None: of the run."""
+    """A notable event in an execution's history. `position` is None for events of the whole execution."""
 
     at_ms: int
     kind: NoteKind
@@ -90,9 +91,9 @@ class KeptNote:
 
 @dataclass(frozen=True, slots=True)
 class ExecutionChange:
-    """A change of the execution itself; fields that are None stay as they are.
+    """An update to an execution record. Fields that are None are left unchanged.
 
-    The end belongs to the state: an execution that is tried again has none any more.
+    `ended_ms` is always written together with `state`, so retrying an execution clears it.
     """
 
     state: RunState | None = None
@@ -104,18 +105,23 @@ class ExecutionChange:
 
 
 def changed(record: ExecutionRecord, change: ExecutionChange | None) -> ExecutionRecord:
-    """The record after the change."""
-    given = {} if change is None else {each.name: getattr(change, each.name) for each in fields(change)}
-    return replace(record, **{name: value for name, value in given.items() if value is not None})
+    """Return the record with the change applied."""
+    updates = (
+        {}
+        if change is None
+        else {change_field.name: getattr(change, change_field.name) for change_field in fields(change)}
+    )
+    return replace(record, **{name: value for name, value in updates.items() if value is not None})
 
 
 class Journal(Protocol):
-    """Keeps executions. What a method returned from is durable, as far as the journal's durability says."""
+    """Storage for executions. Writes are durable on return, to the degree that the durability setting promises."""
 
     def create(self, record: ExecutionRecord, rows: Iterable[StepRow] = (), *, sync: bool = True) -> None:
-        """Keeps a new execution, with steps that have begun, or that it takes over from its origin. Raises KeyTaken.
+        """Store a new execution with its initial rows, either started or reused from its origin. Raise KeyTaken.
 
-        Without `sync` it is durable with the next commit, of whatever execution: not before anybody was told.
+        Without `sync`, it becomes durable with the next commit of any execution, which must precede any
+        acknowledgement.
         """
         ...
 
@@ -126,56 +132,56 @@ class Journal(Protocol):
         notes: Sequence[KeptNote] = (),
         change: ExecutionChange | None = None,
     ) -> None:
-        """Writes all of it in one transaction, each row whole over what was there. Raises DiskFailed."""
+        """Write rows, notes and the change in one transaction. Rows replace existing ones. Raise DiskFailed."""
         ...
 
     def execution(self, id_: str) -> ExecutionRecord:
-        """One execution. Raises NotFound."""
+        """Return the execution with this ID. Raise NotFound."""
         ...
 
     def find(self, prefix: str) -> ExecutionRecord:
-        """One execution by a unique prefix of its id (at least 4 characters), `@last` or `@last-failed`.
+        """Return the execution that matches a unique ID prefix (at least 4 characters), `@last` or `@last-failed`.
 
-        Raises NotFound, or UserError that lists the candidates where it is ambiguous.
+        Raise NotFound, or UserError listing the candidates if the prefix is ambiguous.
         """
         ...
 
     def by_key(self, key: str) -> ExecutionRecord | None:
-        """The execution that was submitted with that key."""
+        """Return the execution submitted with `key`, if any."""
         ...
 
     def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionRecord]:
-        """The newest first, without their documents (empty)."""
+        """Return executions, newest first, with empty documents."""
         ...
 
     def unfinished(self) -> list[ExecutionRecord]:
-        """The executions that have not ended, the oldest first."""
+        """Return the unfinished executions, oldest first."""
         ...
 
     def rows(self, execution: str, start: int = 0, limit: int | None = None) -> Iterator[StepRow]:
-        """The rows by position, from `start` on; results are left out of them (see `result`)."""
+        """Yield step rows in position order from `start`, without their results (see `result`)."""
         ...
 
     def row(self, execution: str, position: int) -> StepRow | None:
-        """One row, without its result."""
+        """Return one step row, without its result."""
         ...
 
     def result(self, execution: str, position: int) -> bytes | None:
-        """The JSON that a completed step returned, wherever it is kept; None where it returned nothing."""
+        """Return the JSON result of a completed step, whether inline or in a blob, or None if it has none."""
         ...
 
     def results(self, execution: str, start: int, count: int) -> Iterator[tuple[int, bytes]]:
-        """The positions in [start, start + count) that returned something, with what it was, in order."""
+        """Yield (position, result) for the steps in [start, start + count) that have a result, in order."""
         ...
 
     def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, KeptNote]]:
-        """The notes with their sequence numbers, in order; with `position`, those of that step alone."""
+        """Return (sequence number, note) pairs in order, optionally only those of the step at `position`."""
         ...
 
     def prune(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> int:
-        """Forgets ended executions, the oldest first, until both limits hold; returns how many."""
+        """Delete finished executions, oldest first, until both limits are met. Return the number deleted."""
         ...
 
     def close(self) -> None:
-        """Writes what is left and lets go of the file."""
+        """Flush pending writes and release the file."""
         ...

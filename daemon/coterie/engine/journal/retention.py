@@ -1,6 +1,7 @@
-"""Keeps large results in files, and forgets executions that ended: the oldest first, a bounded piece at a time.
+"""File storage for large results, and pruning of finished executions, oldest first, in bounded batches.
 
-A result that is too large for a row is in a content-addressed file, written before the row that names it.
+A result that is too large for a row is stored in a content-addressed file, which is written before the row that
+references it.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,13 +16,13 @@ from coterie.engine.journal.file import JournalFile
 from coterie.engine.journal.rows import FROM_POSITION
 from coterie.store.opening import sync_directory
 
-if TYPE_CHECKING:  # definitions of workflows never need them, and they bring trio and a decoder
+if TYPE_CHECKING:  # workflow definitions do not need these, and they import trio and a decoder
     from coterie.store.blobs.file_blobs import FileBlobs
     from coterie_protocols.encoding import Cid
 
-_ANY_SIZE: Final = 2**62  # the engine bounds a result before it comes here (result_bytes_max)
-PIECE_ROWS_MAX: Final = 500  # removed in one transaction
-PIECE_BYTES_MAX: Final = 1024 * 1024  # of their results: each page of these is read to be freed
+_ANY_SIZE: Final = 2**62  # the engine has already enforced result_bytes_max
+PIECE_ROWS_MAX: Final = 500  # rows deleted per transaction
+PIECE_BYTES_MAX: Final = 1024 * 1024  # result bytes deleted per transaction; freeing a page requires reading it
 PIECE_EXECUTIONS_MAX: Final = 100
 _ENDED: Final = "state IN ('completed', 'failed', 'cancelled')"
 _OLDEST: Final = f"SELECT number, id, plan, ended_ms FROM execution WHERE {_ENDED} ORDER BY ended_ms LIMIT 1"
@@ -35,43 +36,43 @@ _FILES: Final = "SELECT coalesce(sum(bytes), 0) FROM (SELECT max(bytes) AS bytes
 
 
 class BlobsPort(Protocol):
-    """Content-addressed bytes. `put` returns when they outlive a power cut."""
+    """Content-addressed storage. `put` returns only once the data would survive a power loss."""
 
     def put(self, data: bytes) -> "Cid":
-        """Keeps bytes and names them. Raises UserError: too many, or DiskFailed."""
+        """Store bytes and return their CID. Raise UserError if they are too large, or DiskFailed."""
         ...
 
     def path(self, cid: "Cid") -> Path:
-        """The file that holds them. Raises KeyError if they are not here."""
+        """Return the path of the blob's file. Raise KeyError if it is not stored locally."""
         ...
 
 
 class ResultFiles:
-    """Large results among somebody's `blobs`, or else in `folder`, which is then the journal's own.
+    """Storage for large results, in a shared `blobs` store or else in the journal's private `directory`.
 
-    Only in a folder of its own does it ever remove a file.
+    Files are only ever deleted from the private directory.
     """
 
-    def __init__(self, blobs: BlobsPort | None, folder: Path | None) -> None:
+    def __init__(self, blobs: BlobsPort | None, directory: Path | None) -> None:
         self._blobs = blobs
-        self._folder = folder if blobs is None else None
+        self._folder = directory if blobs is None else None
 
     @property
     def usable(self) -> bool:
-        """False where there is no place for files: then results of any size stay in the rows."""
+        """Whether file storage is available. If not, results of any size stay in their rows."""
         return self._blobs is not None or self._folder is not None
 
     @property
     def owned(self) -> bool:
-        """Are the files the journal's alone?"""
+        """Whether the files belong exclusively to the journal."""
         return self._folder is not None
 
     def put(self, data: bytes) -> str:
-        """Keeps a result durably and returns its CID. Raises DiskFailed."""
+        """Store a result durably and return its CID. Raise DiskFailed."""
         return self._open().put(data)
 
     def get(self, cid: str) -> bytes:
-        """Reads the result under that CID. Raises JournalDamaged if it is gone or changed."""
+        """Read a result. Raise JournalDamaged if its file is missing or has been modified."""
         from coterie_protocols.formats.unixfs import naming_like
 
         try:
@@ -79,21 +80,21 @@ class ResultFiles:
             data = path.read_bytes()
         except (KeyError, FileNotFoundError):
             raise _lost(cid) from None
-        naming = naming_like(cast("Cid", cid))
-        naming.update(data)
-        if naming.cid() != cid:
-            raise damaged(str(path), "a result has other bytes than were written")
+        hasher = naming_like(cast("Cid", cid))
+        hasher.update(data)
+        if hasher.cid() != cid:
+            raise damaged(str(path), "the content of a result does not match its hash")
         return data
 
     def size(self, cid: str) -> int:
-        """Bytes of a file that another execution left. Raises JournalDamaged if it is gone."""
+        """Return the size of an existing result file. Raise JournalDamaged if it is missing."""
         try:
             return self._open().path(cast("Cid", cid)).stat().st_size
         except (KeyError, FileNotFoundError):
             raise _lost(cid) from None
 
     def remove(self, cids: Iterable[str]) -> None:
-        """Removes files of its own that nobody needs any more; those already gone are passed over."""
+        """Delete unreferenced files from the private directory, ignoring missing ones."""
         for cid in cids:
             try:
                 self._open().path(cast("Cid", cid)).unlink(missing_ok=True)
@@ -101,7 +102,7 @@ class ResultFiles:
                 continue
 
     def all(self) -> Iterator[str]:
-        """The CIDs of all files of its own, needed or not."""
+        """Yield the CIDs of all files in the private directory, referenced or not."""
         if self._folder is not None and self._folder.is_dir():
             for path in self._folder.glob("??/*"):
                 yield path.name
@@ -112,27 +113,27 @@ class ResultFiles:
 
             assert self._folder is not None
             self._blobs = FileBlobs(self._folder, _ANY_SIZE)
-            sync_directory(self._folder.parent)  # the folder itself must outlive a power cut, not only what is in it
+            sync_directory(self._folder.parent)  # make the directory entry itself durable
         return self._blobs
 
 
 def _lost(cid: str) -> JournalDamaged:
     return JournalDamaged(
-        f"the file of a large result is gone: {cid}",
-        "restore it from a backup beside the journal, or run the step again (`coterie workflow rerun`)",
+        f"the file of a large result is missing: {cid}",
+        "restore it next to the journal from a backup, or run the step again with `coterie workflow rerun`",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """The result of one piece of pruning: how many executions were removed, and whether there is more to do."""
+    """The number of executions that one pruning batch deleted, and whether more work remains."""
 
     executions: int
     more: bool
 
 
 class _Room:
-    """The number of rows and bytes that one piece may still remove."""
+    """The rows and bytes that the current batch may still delete."""
 
     def __init__(self) -> None:
         self.rows, self._bytes = PIECE_ROWS_MAX, PIECE_BYTES_MAX
@@ -147,10 +148,10 @@ class _Room:
 
 
 class Retention:
-    """Keeps `file`, and the result files that it owns, within limits.
+    """Pruning of `file` and its result files to stay within the retention limits.
 
-    An execution is gone at once, in one transaction with its place in the lists; its steps and notes follow piece by
-    piece, also after a restart in between.
+    An execution's record is deleted atomically. Its steps and notes are then deleted in batches, continuing after a
+    restart if necessary.
     """
 
     def __init__(self, file: JournalFile, executions: ExecutionRecords, results: ResultFiles) -> None:
@@ -160,32 +161,32 @@ class Retention:
         self._unswept = results.all()
 
     def piece(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> Pruned:
-        """Removes about as much as one piece may hold. Raises JournalFailed."""
-        forgotten: list[str] = []
-        unneeded: list[str] = []
-        room, done = _Room(), False
+        """Delete up to about one batch of expired data. Raise JournalFailed."""
+        deleted_ids: list[str] = []
+        unreferenced: list[str] = []
+        budget, done = _Room(), False
         with self._file.transaction():
-            while not done and room.left and len(forgotten) < PIECE_EXECUTIONS_MAX:
+            while not done and budget.left and len(deleted_ids) < PIECE_EXECUTIONS_MAX:
                 remains = self._file.one("SELECT execution FROM remains LIMIT 1")
                 if remains is not None:
-                    self._clear(int(remains[0]), room, unneeded)
+                    self._clear(int(remains[0]), budget, unreferenced)
                 elif (id_ := self._forget_oldest(keep_bytes_max, now_ms - keep_s * 1000)) is not None:
-                    forgotten.append(id_)
+                    deleted_ids.append(id_)
                 else:
                     done = True
-        for id_ in forgotten:
+        for id_ in deleted_ids:
             self._executions.forget(id_)
-        self._results.remove(unneeded)
-        return Pruned(len(forgotten), more=not (done and self._sweep()))
+        self._results.remove(unreferenced)
+        return Pruned(len(deleted_ids), more=not (done and self._sweep()))
 
     def used_bytes(self) -> int:
-        """The disk space of executions: the database without its free pages, and result files."""
+        """Return the disk space used by the database, excluding free pages, and by private result files."""
         return self._file.used_bytes() + (self._file.integer(_FILES) if self._results.owned else 0)
 
     def _sweep(self) -> bool:
-        """Looks at some result files of its own, once each; says whether that was all.
+        """Delete orphans among the next batch of private result files. Return whether all files have been checked.
 
-        Those that no execution needs go: a crash, or a full disk, came between the file and its row.
+        An orphan is left when a crash or a full disk occurs between writing a file and writing its row.
         """
         files = list(islice(self._unswept, PIECE_ROWS_MAX))
         self._results.remove(cid for cid in files if not self._needed(cid))
@@ -205,30 +206,30 @@ class Retention:
         execute("DELETE FROM plan WHERE number = ?1 AND NOT EXISTS (SELECT 1 FROM execution WHERE plan = ?1)", (plan,))
         return str(id_)
 
-    def _clear(self, number: int, room: _Room, unneeded: list[str]) -> None:
-        """Removes some of what is left of a forgotten execution, as far as there is room."""
-        self._remove(number, room, _STEPS, _REMOVE_STEPS)
-        self._remove(number, room, _NOTES, _REMOVE_NOTES)
-        if room.left:
+    def _clear(self, number: int, budget: _Room, unreferenced: list[str]) -> None:
+        """Delete the remaining rows of a pruned execution, within the budget."""
+        self._remove(number, budget, _STEPS, _REMOVE_STEPS)
+        self._remove(number, budget, _NOTES, _REMOVE_NOTES)
+        if budget.left:
             execute = self._file.connection.execute
             cids = [str(row[0]) for row in self._file.all("SELECT cid FROM result_file WHERE execution = ?", (number,))]
             execute("DELETE FROM result_file WHERE execution = ?", (number,))
             execute("DELETE FROM remains WHERE execution = ?", (number,))
             if self._results.owned:
-                unneeded += [cid for cid in cids if not self._needed(cid)]
-            room.take(len(cids), 0)
+                unreferenced += [cid for cid in cids if not self._needed(cid)]
+            budget.take(len(cids), 0)
 
-    def _remove(self, number: int, room: _Room, select: str, delete: str) -> None:
-        if not room.left:
+    def _remove(self, number: int, budget: _Room, select: str, delete: str) -> None:
+        if not budget.left:
             return
-        places: list[int] = []
-        for place, size in self._file.all(select, (number, 0, room.rows)):
-            places.append(place)
-            room.take(1, size)
-            if not room.left:
+        row_keys: list[int] = []
+        for row_key, size in self._file.all(select, (number, 0, budget.rows)):
+            row_keys.append(row_key)
+            budget.take(1, size)
+            if not budget.left:
                 break
-        if places:
-            self._file.connection.execute(delete, (number, places[-1]))
+        if row_keys:
+            self._file.connection.execute(delete, (number, row_keys[-1]))
 
     def _needed(self, cid: str) -> bool:
         return self._file.one("SELECT 1 FROM result_file WHERE cid = ? LIMIT 1", (cid,)) is not None

@@ -1,4 +1,4 @@
-"""Converts executions, steps and notes to rows of the database, and back."""
+"""Conversion of executions, steps and notes to and from database rows."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -12,14 +12,14 @@ _STEP_STATES: Final[frozenset[str]] = frozenset(get_args(StepState))
 _RUN_STATES: Final[frozenset[str]] = frozenset(get_args(RunState))
 _NOTE_KINDS: Final[frozenset[str]] = frozenset(get_args(NoteKind))
 
-POSITION_BITS: Final = 32  # of the key of a step; above them is the number of its execution
+POSITION_BITS: Final = 32  # low bits of a step's key; the high bits are the execution number
 _STEP_WRITTEN: Final = (
     "state, attempt, lost, ready_ms, started_ms, ended_ms, due_ms, arm, tolerated, reason, compensation, result_blob, "
     "result"
 )
 _STEP_READ: Final = "position, " + _STEP_WRITTEN.removesuffix(", result")
-# A completed step that comes without its result keeps what it returned under the same attempt: whoever read the row
-# from here never had it, and must be able to write the row again.
+# Writing a completed row without a result preserves the stored result of the same attempt. Rows are read without their
+# results, and callers must be able to write them back.
 _KEPT: Final = "excluded.result IS NULL AND excluded.result_blob IS NULL AND excluded.state = 'completed' "
 _SAME: Final = "AND step.state = 'completed' AND step.attempt = excluded.attempt"
 PUT_STEP: Final = (
@@ -52,10 +52,10 @@ EXECUTIONS: Final = """
 
 
 def step_row(row: Row) -> StepRow:
-    """A step from the columns of `STEP`. Raises ValueError where they are none of a step."""
+    """Decode the columns of `STEP`. Raise ValueError if they are invalid."""
     position, state, attempt, lost, ready, started, ended, due, arm, tolerated, reason, compensation, blob = row
     if state not in _STEP_STATES:
-        raise ValueError(f"{state!r} is no state of a step")
+        raise ValueError(f"invalid step state {state!r}")
     return StepRow(
         position, state, attempt, lost, ready, started, ended, due, None, blob, arm, bool(tolerated), reason,
         compensation,
@@ -63,20 +63,20 @@ def step_row(row: Row) -> StepRow:
 
 
 def note_values(execution: int, sequence: int, note: KeptNote) -> Row:
-    """The columns of `PUT_NOTE`."""
+    """Return the parameters of `PUT_NOTE`."""
     return (execution, sequence, note.at_ms, note.kind, note.position, json_text(note.body))
 
 
 def numbered_note(row: Row) -> tuple[int, KeptNote]:
-    """A note and its sequence number from the columns of `NOTES`. Raises ValueError where they are none of a note."""
+    """Decode the columns of `NOTES` into a sequence number and a note. Raise ValueError if they are invalid."""
     sequence, at_ms, kind, position, body = row
     if kind not in _NOTE_KINDS:
-        raise ValueError(f"{kind!r} is no kind of note")
+        raise ValueError(f"invalid note kind {kind!r}")
     return sequence, KeptNote(at_ms, cast(NoteKind, kind), position, _mapping(body))
 
 
 def execution_values(record: ExecutionRecord, plan: int) -> Row:
-    """The columns of `PUT_EXECUTION`."""
+    """Return the parameters of `PUT_EXECUTION`."""
     return (
         record.id, plan, record.workflow, record.name, record.submitter, record.priority, record.key, record.origin,
         record.source, record.created_ms, record.state, record.started_ms, record.ended_ms, storable(record.reason),
@@ -85,13 +85,13 @@ def execution_values(record: ExecutionRecord, plan: int) -> Row:
 
 
 def execution_record(row: Row, document: bytes) -> ExecutionRecord:
-    """An execution from the columns of `EXECUTIONS`. Raises ValueError where they are none of an execution."""
+    """Decode the columns of `EXECUTIONS`. Raise ValueError if they are invalid."""
     (
         _, id_, workflow, name, plan_hash, created, state, inputs, submitter, priority, key, origin, source, code,
         started, ended, reason, outputs, counts,
     ) = row  # fmt: skip
     if state not in _RUN_STATES:
-        raise ValueError(f"{state!r} is no state of an execution")
+        raise ValueError(f"invalid execution state {state!r}")
     return ExecutionRecord(
         id=id_, workflow=workflow, name=name, document=document, plan_hash=plan_hash, created_ms=created,
         state=cast(RunState, state), inputs=_mapping(inputs), submitter=submitter, priority=priority, key=key,
@@ -101,9 +101,9 @@ def execution_record(row: Row, document: bytes) -> ExecutionRecord:
 
 
 def change_statement(change: ExecutionChange) -> tuple[str, list[object]]:
-    """An UPDATE of the columns that change, and of no other: a state that is not named costs no index a write.
+    """Build an UPDATE of only the changed columns, which avoids index writes when the state is unchanged.
 
-    It ends with `number = ?`, whose value is for the caller to add. Empty where nothing changes.
+    The statement ends with `number = ?`, and the caller must append that value. It is empty if nothing changes.
     """
     values: dict[str, object] = {}
     if change.state is not None:
@@ -122,12 +122,12 @@ def change_statement(change: ExecutionChange) -> tuple[str, list[object]]:
 
 
 def storable(text: str) -> str:
-    """The text, with what is no character (bytes of a file name that are no UTF-8) as escapes."""
+    """Escape lone surrogates, such as those from file names that are not valid UTF-8."""
     return text if text.isascii() else text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
 def json_text(value: Mapping[str, Json]) -> str:
-    """Compact JSON in ASCII. Raises TypeError for what is no JSON."""
+    """Encode a mapping as compact ASCII JSON. Raise TypeError if it is not serializable."""
     return "{}" if not value else json.dumps(value, separators=(",", ":"))
 
 
@@ -136,12 +136,12 @@ def _mapping(text: str) -> dict[str, Any]:
         return {}
     value = json.loads(text)
     if not isinstance(value, dict):
-        raise ValueError("a JSON object was expected")
+        raise ValueError("expected a JSON object")
     return cast(dict[str, Any], value)
 
 
 def step_values(execution: int, row: StepRow, result: bytes | None, blob: str | None) -> Sequence[object]:
-    """The columns of `PUT_STEP`; `result` or `blob` is where what the step returned is kept."""
+    """Return the parameters of `PUT_STEP`. The step's result is either inline in `result` or referenced by `blob`."""
     return (
         (execution << POSITION_BITS) + row.position, row.state, row.attempt, row.lost, row.ready_ms, row.started_ms,
         row.ended_ms, row.due_ms, row.arm, row.tolerated, row.reason if row.reason.isascii() else storable(row.reason),

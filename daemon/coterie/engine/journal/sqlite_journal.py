@@ -1,4 +1,4 @@
-"""The `Journal` port on one SQLite file."""
+"""The SQLite implementation of `Journal`."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -24,7 +24,7 @@ from coterie.engine.journal.rows import (
 from coterie.engine.journal.timeline import AttemptRecord, StepTimes, Timeline, Totals, chunked
 
 INLINE_BYTES_MAX: Final = 64 * 1024
-RESULT_ROWS: Final = 64  # read at once, of whatever size they are
+RESULT_ROWS: Final = 64  # results read per query, regardless of size
 
 _RESULT: Final = f"SELECT result, result_blob FROM step WHERE {AT_POSITION}"
 _RESULTS: Final = (
@@ -36,11 +36,12 @@ _NEEDS_FILE: Final = "INSERT OR IGNORE INTO result_file (cid, execution, bytes) 
 
 
 class SqliteJournal:
-    """Executions in the file `path`, or in memory where it is None; one engine at a time, one thread at a time.
+    """A journal in the file `path`, or in memory if it is None. For use by one engine and one thread at a time.
 
-    A result of more than `result_inline_bytes_max` bytes becomes a file, durable before the row that names it: among
-    `blobs`, or else in `<path>.results` beside the database. In memory without `blobs` all results stay in the rows.
-    Methods raise JournalFailed (a DiskFailed), and then nothing is half done. Opening raises JournalInUse too.
+    A result larger than `result_inline_bytes_max` is stored in `blobs`, or else in the directory `<path>.results`, and
+    is durable before the row that references it. An in-memory journal without `blobs` keeps all results inline.
+
+    Methods are atomic and raise JournalFailed (a DiskFailed) on failure. The constructor can also raise JournalInUse.
     """
 
     def __init__(
@@ -59,15 +60,15 @@ class SqliteJournal:
         self._retention = Retention(self._file, self._executions, self._results)
 
     def create(self, record: ExecutionRecord, rows: Iterable[StepRow] = (), *, sync: bool = True) -> None:
-        """Keeps a new execution, with steps that have begun, or that it takes over from its origin. Raises KeyTaken.
+        """Store a new execution with its initial rows, either started or reused from its origin. Raise KeyTaken.
 
-        Without `sync` it is durable with the next commit, of whatever execution.
+        Without `sync`, it becomes durable with the next commit of any execution.
         """
-        needed: list[Row] = []
+        file_refs: list[Row] = []
         with self._file.transaction(sync=sync) as connection:
             number = self._executions.add(record)
-            connection.executemany(PUT_STEP, self._values(number, rows, needed))
-            connection.executemany(_NEEDS_FILE, needed)
+            connection.executemany(PUT_STEP, self._values(number, rows, file_refs))
+            connection.executemany(_NEEDS_FILE, file_refs)
         self._executions.added(record, number)
 
     def commit(
@@ -77,61 +78,61 @@ class SqliteJournal:
         notes: Sequence[KeptNote] = (),
         change: ExecutionChange | None = None,
     ) -> None:
-        """Writes all of it in one transaction, each row whole over what was there. Raises DiskFailed, NotFound.
+        """Write rows, notes and the change in one transaction. Raise DiskFailed or NotFound.
 
-        A completed row that comes without result and blob keeps those that it had under the same attempt: who reads
-        rows from here gets them without results, and may write them again.
+        Rows replace existing ones, except that a completed row without a result or blob keeps the stored result of the
+        same attempt. This lets callers write back rows that they read without results.
         """
         number = self._executions.number(execution)
-        needed: list[Row] = []
-        values = self._values(number, rows, needed)  # large results are on the disk before the rows that name them
+        file_refs: list[Row] = []
+        values = self._values(number, rows, file_refs)  # large results must be on disk before their rows
         with self._file.transaction() as connection:
             connection.executemany(PUT_STEP, values)
-            if needed:
-                connection.executemany(_NEEDS_FILE, needed)
+            if file_refs:
+                connection.executemany(_NEEDS_FILE, file_refs)
             if notes:
                 numbered = enumerate(notes, self._file.integer(_LAST_NOTE, (number,)) + 1)
-                connection.executemany(PUT_NOTE, [note_values(number, at, note) for at, note in numbered])
+                connection.executemany(PUT_NOTE, [note_values(number, sequence, note) for sequence, note in numbered])
             if change is not None:
                 self._change(number, change)
 
     def execution(self, id_: str) -> ExecutionRecord:
-        """One execution. Raises NotFound."""
+        """Return the execution with this ID. Raise NotFound."""
         return self._executions.get(id_)
 
     def find(self, prefix: str) -> ExecutionRecord:
-        """One execution by a unique prefix of its id (at least 4 characters), `@last` or `@last-failed`.
+        """Return the execution that matches a unique ID prefix (at least 4 characters), `@last` or `@last-failed`.
 
-        Raises NotFound, or UserError that lists the candidates where it is ambiguous.
+        Raise NotFound, or UserError listing the candidates if the prefix is ambiguous.
         """
         return self._executions.find(prefix)
 
     def by_key(self, key: str) -> ExecutionRecord | None:
-        """The execution that was submitted with that key."""
+        """Return the execution submitted with `key`, if any."""
         return self._executions.by_key(key)
 
     def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionRecord]:
-        """The newest first, without their documents (empty)."""
+        """Return executions, newest first, with empty documents."""
         return self._executions.newest(limit, workflow)
 
     def unfinished(self) -> list[ExecutionRecord]:
-        """The executions that have not ended, the oldest first."""
+        """Return the unfinished executions, oldest first."""
         return self._executions.unfinished()
 
     def sources(self) -> set[str]:
-        """The source trees of all executions, ended or not."""
+        """Return the source trees of all executions, finished or not."""
         return self._executions.sources()
 
     def rows(self, execution: str, start: int = 0, limit: int | None = None) -> Iterator[StepRow]:
-        """The rows by position, from `start` on; results are left out of them (see `result`).
+        """Yield step rows in position order from `start`, without their results (see `result`).
 
-        They are read in chunks, and may change between two of them.
+        Rows are read in chunks and may change between chunks.
         """
         number = self._executions.number(execution)
         return self._decoded(chunked(self._file, STEPS_FROM, number, start, limit))
 
     def row(self, execution: str, position: int) -> StepRow | None:
-        """One row, without its result."""
+        """Return one step row, without its result."""
         row = self._file.one(STEP, (self._executions.number(execution), position))
         if row is None:
             return None
@@ -139,7 +140,7 @@ class SqliteJournal:
             return step_row(row)
 
     def result(self, execution: str, position: int) -> bytes | None:
-        """The JSON that a completed step returned, wherever it is kept; None where it returned nothing."""
+        """Return the JSON result of a completed step, whether inline or in a blob, or None if it has none."""
         row = self._file.one(_RESULT, (self._executions.number(execution), position))
         if row is None:
             return None
@@ -147,85 +148,86 @@ class SqliteJournal:
         return result if blob is None else self._results.get(blob)
 
     def results(self, execution: str, start: int, count: int) -> Iterator[tuple[int, bytes]]:
-        """The positions in [start, start + count) that returned something, with what it was, in order."""
+        """Yield (position, result) for the steps in [start, start + count) that have a result, in order."""
         return self._results_between(self._executions.number(execution), start, start + count)
 
     def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, KeptNote]]:
-        """The notes with their sequence numbers, in order; with `position`, those of that step alone."""
+        """Return (sequence number, note) pairs in order, optionally only those of the step at `position`."""
         number = self._executions.number(execution)
-        only, values = ("", ()) if position is None else (" AND position = ?", (position,))
-        rows = self._file.all(f"{NOTES}{only} ORDER BY sequence", (number, after, *values))
+        position_filter, values = ("", ()) if position is None else (" AND position = ?", (position,))
+        rows = self._file.all(f"{NOTES}{position_filter} ORDER BY sequence", (number, after, *values))
         with self._executions.decoding():
             return [numbered_note(row) for row in rows]
 
     def signals(self, execution: str, name: str) -> list[tuple[int, KeptNote]]:
-        """The signals of that name (notes of kind "signalled" whose body has `name`), in order."""
+        """Return the "signalled" notes with this signal name, in order."""
         return self._timeline.signals(execution, name)
 
     def times(self, execution: str) -> Iterator[StepTimes]:
-        """The times at which each step became ready, started and ended, by position: for timelines and metrics."""
+        """Yield each step's ready, start and end times in position order, for timelines and metrics."""
         return self._timeline.times(execution)
 
     def attempts(self, execution: str, position: int | None = None) -> Iterator[AttemptRecord]:
-        """Every attempt of every step, or of one; see `Timeline.attempts` for what notes must tell."""
+        """Yield the attempts of all steps, or of one. See `Timeline.attempts` for the notes that this relies on."""
         return self._timeline.attempts(execution, position)
 
     def totals(self, execution: str) -> Totals:
-        """Sums over the steps of one execution, children of map steps included."""
+        """Return totals over the steps of an execution, including map children."""
         return self._timeline.totals(execution)
 
     def step_totals(self, plan_hash: str, executions_max: int) -> dict[int, Totals]:
-        """Sums by position over the newest executions of one plan."""
+        """Return totals by step position over the newest executions of a plan."""
         return self._timeline.step_totals(plan_hash, executions_max)
 
     def repeated_ms(self, execution: str) -> int:
-        """Milliseconds that went into attempts after which there was another."""
+        """Return the milliseconds spent on attempts that were later retried."""
         return self._timeline.repeated_ms(execution)
 
     def prune(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> int:
-        """Forgets ended executions, the oldest first, until both limits hold; returns how many.
+        """Delete finished executions, oldest first, until both limits are met. Return the number deleted.
 
-        What they took is given back to the file system. May take long: in an event loop call `prune_piece` and `tidy`.
+        The freed space is returned to the file system. This can be slow, so use `prune_batch` and `compact` in an event
+        loop.
         """
-        count, more = 0, True
-        while more:  # each piece removes rows, of which there is an end
-            piece = self.prune_piece(keep_bytes_max, keep_s, now_ms)
-            count, more = count + piece.executions, piece.more
-        while self.tidy():  # each gives pages back, of which there is an end
+        count, has_more = 0, True
+        while has_more:  # terminates: every batch deletes rows
+            batch = self.prune_piece(keep_bytes_max, keep_s, now_ms)
+            count, has_more = count + batch.executions, batch.more
+        while self.tidy():  # terminates: every call releases pages
             pass
         return count
 
     def prune_piece(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> Pruned:
-        """A part of `prune` that blocks for a few milliseconds; to be called again while it says that there is more."""
+        """Run one batch of `prune`, which blocks for a few milliseconds. Repeat while the result has `has_more` set."""
         return self._retention.piece(keep_bytes_max, keep_s, now_ms)
 
     def tidy(self) -> bool:
-        """Cuts a long log and gives free pages back; says whether there is more to do. Call it when nothing runs."""
+        """Truncate a large WAL and release free pages. Return whether more work remains. Call this while idle."""
         return self._file.tidy()
 
     def used_bytes(self) -> int:
-        """The disk space of executions, as `keep_bytes_max` of `prune` counts it."""
+        """Return the disk usage that `prune` compares with `keep_bytes_max`."""
         return self._retention.used_bytes()
 
     def quick_check(self) -> tuple[str, ...]:
-        """Lists the damage to the file; empty when all is well. Reads every page."""
+        """Return the file's integrity problems, or an empty tuple. Reads every page."""
         return self._file.quick_check()
 
     def close(self) -> None:
-        """Writes what is left and lets go of the file. May be called again."""
+        """Flush pending writes and release the file. Idempotent."""
         self._file.close()
 
-    def _values(self, number: int, rows: Iterable[StepRow], needed: list[Row]) -> list[Sequence[object]]:
-        """The columns of rows, whose large results become files; these are added to `needed`."""
+    def _values(self, number: int, rows: Iterable[StepRow], file_refs: list[Row]) -> list[Sequence[object]]:
+        """Encode rows, moving large results to files and appending the references to `file_refs`."""
         values: list[Sequence[object]] = []
         for row in rows:
             result, blob = row.result, row.result_blob
             if result is not None and len(result) > self._inline_bytes_max and self._results.usable:
                 blob = self._results.put(result)
-                needed.append((blob, number, len(result)))
+                file_refs.append((blob, number, len(result)))
                 result = None
             elif blob is not None:
-                needed.append((blob, number, self._results.size(blob)))
+                file_refs.append((blob, number, self._results.size(blob)))
             values.append(step_values(number, row, result, blob))
         return values
 

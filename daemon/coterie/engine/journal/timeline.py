@@ -1,4 +1,4 @@
-"""Computes attempts, waits, durations and sums from an execution's rows and notes."""
+"""Attempts, wait times, durations and totals, computed from an execution's rows and notes."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from coterie.engine.journal.port import KeptNote
 from coterie.engine.journal.rows import FROM_POSITION, NOTES, OF_EXECUTION, numbered_note
 from coterie.engine.model import Json, StepState
 
-CHUNK_ROWS: Final = 1_000  # read at once; between chunks the file is free
+CHUNK_ROWS: Final = 1_000  # rows per query; no read transaction stays open between chunks
 
 _TIMES: Final = f"SELECT position, attempt, state, ready_ms, started_ms, ended_ms FROM step WHERE {FROM_POSITION}"
 _FAILURES: Final = NOTES + " AND kind IN ('failed', 'lost') AND position IS NOT NULL"
@@ -33,7 +33,7 @@ _EARLIER: Final = """
 
 
 class StepTimes(NamedTuple):
-    """The times at which a step became ready, began its present attempt, and ended. Unix milliseconds or None."""
+    """When a step became ready, started its current attempt and ended, in Unix milliseconds or None."""
 
     position: int
     attempt: int
@@ -45,9 +45,10 @@ class StepTimes(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AttemptRecord:
-    """One attempt of a step. Times are Unix milliseconds; `ended_ms` is None while it runs.
+    """One attempt of a step. Times are Unix milliseconds, and `ended_ms` is None while it is running.
 
-    `state` is "failed" or "lost" for what a note tells of, whose body is `note`; else it is the state of the step.
+    For an attempt recorded in a note, `state` is "failed" or "lost" and `note` is the note's body. Otherwise `state` is
+    the step's state.
     """
 
     position: int
@@ -60,10 +61,10 @@ class AttemptRecord:
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """Sums over step rows; times are milliseconds.
+    """Totals over step rows. Times are in milliseconds.
 
-    `ran_ms` is of last attempts and `waited_ms` lies between ready and that start. `retries` counts attempts after a
-    failure, `lost` those that died with an engine.
+    `ran_ms` covers only the last attempt of each step, and `waited_ms` the time from ready to the start of that
+    attempt. `retries` counts attempts that followed a failure, and `lost` those interrupted by an engine crash.
     """
 
     steps: int
@@ -79,81 +80,84 @@ class Totals:
 
 
 class Timeline:
-    """Reads times of the executions in `file`. Everything raises NotFound for an execution that there is not."""
+    """Timing queries over the executions in `file`. Methods raise NotFound for an unknown execution."""
 
     def __init__(self, file: JournalFile, executions: ExecutionRecords) -> None:
         self._file = file
         self._executions = executions
 
     def times(self, execution: str) -> Iterator[StepTimes]:
-        """The times of every step by position, in chunks: rows may change between two of them."""
+        """Yield each step's times in position order. Rows are read in chunks and may change between chunks."""
         number = self._executions.number(execution)
         return map(StepTimes._make, chunked(self._file, _TIMES, number, 0))
 
     def attempts(self, execution: str, position: int | None = None) -> Iterator[AttemptRecord]:
-        """Every attempt of every step, or of one, by position and then in order.
+        """Yield the attempts of all steps, or of one, ordered by position and then by time.
 
-        Attempts before the last are known from notes of kind "failed" and "lost": their body holds `attempt`,
-        `started_ms` and `ended_ms` (where that is missing, the note's own time counts).
+        Earlier attempts come from "failed" and "lost" notes, whose bodies hold `attempt`, `started_ms` and `ended_ms`.
+        The note's timestamp is used if `ended_ms` is missing.
         """
         number = self._executions.number(execution)
-        only, values = ("", ()) if position is None else (" AND position = ?", (position,))
+        position_filter, values = ("", ()) if position is None else (" AND position = ?", (position,))
         notes: dict[int, list[AttemptRecord]] = {}
         with self._executions.decoding():
-            for row in self._file.all(f"{_FAILURES}{only} ORDER BY sequence", (number, 0, *values)):
-                told = _told(row)
-                notes.setdefault(told.position, []).append(told)
+            for row in self._file.all(f"{_FAILURES}{position_filter} ORDER BY sequence", (number, 0, *values)):
+                attempt = _told(row)
+                notes.setdefault(attempt.position, []).append(attempt)
         first, limit = (0, None) if position is None else (position, 1)
         for row in chunked(self._file, _TIMES, number, first, limit):
             if position in (None, row[0]):
                 yield from _attempts(StepTimes(*row), notes.get(row[0], []))
 
     def totals(self, execution: str) -> Totals:
-        """Sums over the steps of one execution, children of map steps included."""
+        """Return totals over the steps of an execution, including map children."""
         rows = self._file.all(_OF_EXECUTION, (self._executions.number(execution),))
         return _totals(rows[0])
 
     def step_totals(self, plan_hash: str, executions_max: int) -> dict[int, Totals]:
-        """Sums by position over the newest executions of one plan."""
+        """Return totals by step position over the newest executions of a plan."""
         return {row[0]: _totals(row[1:]) for row in self._file.all(_BY_STEP, (plan_hash, executions_max))}
 
     def repeated_ms(self, execution: str) -> int:
-        """Milliseconds that went into attempts after which there was another."""
+        """Return the milliseconds spent on attempts that were later retried."""
         row = self._file.one(_EARLIER, (self._executions.number(execution),))
         return 0 if row is None or row[0] is None else int(row[0])
 
     def signals(self, execution: str, name: str) -> list[tuple[int, KeptNote]]:
-        """The signals of that name with their sequence numbers, in order."""
+        """Return the signals with this name and their sequence numbers, in order."""
         rows = self._file.all(_SIGNALS, (self._executions.number(execution), 0, name))
         with self._executions.decoding():
             return [numbered_note(row) for row in rows]
 
 
 def chunked(file: JournalFile, sql: str, execution: int, start: int, limit: int | None = None) -> Iterator[Row]:
-    """Rows of `sql` (values: execution, first position, rows; the first column is the position), chunk by chunk."""
-    left = limit
-    while left is None or left > 0:
-        size = CHUNK_ROWS if left is None else min(left, CHUNK_ROWS)
+    """Yield the rows of `sql` in chunks.
+
+    The query takes an execution, a start position and a row limit, and its first column must be the position.
+    """
+    remaining = limit
+    while remaining is None or remaining > 0:
+        size = CHUNK_ROWS if remaining is None else min(remaining, CHUNK_ROWS)
         rows = file.all(sql, (execution, start, size))
         yield from rows
         if len(rows) < size:
             return
         start = rows[-1][0] + 1
-        left = None if left is None else left - size
+        remaining = None if remaining is None else remaining - size
 
 
 def _told(row: Row) -> AttemptRecord:
     _, note = numbered_note(row)
     assert note.position is not None
-    attempt, began, ended = (_integer(note.body, name) for name in ("attempt", "started_ms", "ended_ms"))
+    attempt, started, ended = (_integer(note.body, name) for name in ("attempt", "started_ms", "ended_ms"))
     return AttemptRecord(
-        note.position, attempt or 0, note.kind, began, note.at_ms if ended is None else ended, note.body
+        note.position, attempt or 0, note.kind, started, note.at_ms if ended is None else ended, note.body
     )
 
 
-def _attempts(row: StepTimes, told: list[AttemptRecord]) -> Iterator[AttemptRecord]:
-    yield from told
-    if row.started_ms is not None and all(attempt.attempt != row.attempt for attempt in told):
+def _attempts(row: StepTimes, noted_attempts: list[AttemptRecord]) -> Iterator[AttemptRecord]:
+    yield from noted_attempts
+    if row.started_ms is not None and all(attempt.attempt != row.attempt for attempt in noted_attempts):
         yield AttemptRecord(row.position, row.attempt, row.state, row.started_ms, row.ended_ms)
 
 

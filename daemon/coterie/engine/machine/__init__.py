@@ -1,1 +1,1 @@
-"""The state machine of one execution: takes what happened, and returns what is to be done. No I/O, no clock."""
+"""The state machine of an execution: consumes events and returns actions. No I/O or clock access."""

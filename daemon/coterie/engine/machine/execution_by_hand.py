@@ -1,4 +1,4 @@
-"""Commands of people for single steps of an execution: skip one, or try a failed one again."""
+"""Manual commands for individual steps: skip and retry."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -23,26 +23,26 @@ from coterie_protocols.errors import UserError
 
 CAN_RETRY: Final = frozenset({TOLERATED, FAILED, CANCELLED})
 WENT_WELL: Final = frozenset({COMPLETED, WAIVED, SKIPPED})
-"""The states from which a map step does not come back for one of its children."""
+"""The states in which a map step cannot be reopened for one of its children."""
 
 
 def skip(flow: ExecutionFlow, position: int, reason: str) -> None:
-    """Ends a step as skipped, which counts as completed; one that runs is stopped. `spread` must follow.
+    """Skip a step so that it counts as completed, stopping it if it is running. Call `propagate` afterward.
 
-    One whose needs have not ended is skipped when they have, unless it is not to run by then. What was skipped or
-    cancelled because it failed has another chance. Raises UserError.
+    A step with unfinished dependencies is skipped once they finish, unless it would not have run anyway. Steps that
+    were skipped or cancelled because this one failed are reopened. Raise UserError if the step cannot be skipped.
     """
     code = flow.table.code[position]
     name = flow.name(position)
     if code in (COMPLETED, WAIVED, SKIPPED):
-        raise UserError(f"{name} {_has(code)}: only a step that failed or has not ended can be skipped")
-    ending = StepEnding(WAIVED, reason or "skipped by a person")
+        raise UserError(f"{name} {_has(code)}: only a failed or unfinished step can be skipped")
+    ending = StepEnding(WAIVED, reason or "skipped by a user")
     if position in flow.stopping:
         flow.stopping[position] = ending
         flow.table.changed[position] = None
         return
     if code == PENDING and position < flow.size and flow.table.verdict(position) != "run":
-        flow.waived[position] = ending.reason  # not now: those that need it would overtake what it needs itself
+        flow.waived[position] = ending.reason  # defer, or its dependents would start before its dependencies finish
         flow.table.changed[position] = None
         return
     if code < COMPLETED:
@@ -54,17 +54,18 @@ def skip(flow: ExecutionFlow, position: int, reason: str) -> None:
 
 
 def retry(flow: ExecutionFlow, position: int | None) -> None:
-    """Makes one step, or all that failed or were cancelled, pending again, with what was skipped or cancelled for it.
+    """Reset one step, or all failed and cancelled steps, to pending, along with the dependents that they blocked.
 
-    One that waits for its next try has it at once. `spread` must follow. Raises UserError.
+    A step that is waiting for a retry is retried immediately. Call `propagate` afterward. Raise UserError if there is
+    nothing to retry.
     """
-    stopping = [place for place, ending in flow.stopping.items() if ending.code == CANCELLED]
+    stopping = [step for step, ending in flow.stopping.items() if ending.code == CANCELLED]
     if stopping:
-        raise UserError(f"{flow.name(stopping[0])} is still being stopped", "try again when it has ended")
+        raise UserError(f"{flow.name(stopping[0])} is still being stopped", "try again when it has stopped")
     if position is None:
         seeds = _all_failed(flow)
         if not seeds:
-            raise UserError("no step has failed or was cancelled: there is nothing to try again")
+            raise UserError("nothing to retry: no step has failed or been cancelled")
         reopen(flow, seeds)
         return
     code = flow.table.code[position]
@@ -73,57 +74,57 @@ def retry(flow: ExecutionFlow, position: int | None) -> None:
         flow.hurry(position)
         return
     if code not in CAN_RETRY:
-        raise UserError(f"{flow.name(position)} {_has(code)}: only a step that failed or was cancelled is tried again")
+        raise UserError(f"{flow.name(position)} {_has(code)}: only a failed or cancelled step can be retried")
     _must_be_able_to_go_on(flow, position)
     reopen(flow, [position, *_freed(flow, position)])
 
 
 def reopen(flow: ExecutionFlow, seeds: Sequence[int], waived: StepEnding | None = None) -> None:
-    """Makes ended steps pending again, with all that was skipped or cancelled behind them.
+    """Reset finished steps to pending, along with their skipped and cancelled dependents.
 
-    With `waived`, the first of them ends so instead, and those behind it see that.
+    If `waived` is given, the first seed gets that ending instead, and its dependents are evaluated against it.
     """
-    found = _behind(flow, seeds, waived is None)
-    for position in found:
+    reopened = _behind(flow, seeds, waived is None)
+    for position in reopened:
         _reset(flow, position)
-    steps = [position for position in found if position < flow.size]
+    steps = [position for position in reopened if position < flow.size]
     for position in steps:
         flow.table.missing[position] = len(flow.table.unended_needs(position))
-    for position in sorted({dependent for step in steps for dependent in flow.graph.dependents[step]} - found):
+    for position in sorted({dependent for step in steps for dependent in flow.graph.dependents[step]} - reopened):
         _need_opened(flow, position)
     flow.failed_fast = False
     if waived is not None:
         flow.end(seeds[0], waived.code, waived.reason)
         flow.spread()
-    for position in sorted(found):
+    for position in sorted(reopened):
         if flow.table.code[position] == PENDING:
             _begin_again(flow, position)
 
 
-def _behind(flow: ExecutionFlow, seeds: Sequence[int], whole: bool) -> set[int]:
-    """The seeds, what was skipped or cancelled behind them, their map steps, and their failed children.
+def _behind(flow: ExecutionFlow, seeds: Sequence[int], rerun_first: bool) -> set[int]:
+    """Return the seeds plus their skipped or cancelled dependents, parent map steps and failed children.
 
-    The children of the first only where it is to run again (`whole`).
+    The children of the first seed are included only if `rerun_first` is set.
     """
     code = flow.table.code
-    found: set[int] = set()
+    reopened: set[int] = set()
     descended: set[int] = set()
-    stack = [(position, whole or place > 0) for place, position in enumerate(seeds)]
+    stack = [(position, rerun_first or index > 0) for index, position in enumerate(seeds)]
     while stack:
-        position, down = stack.pop()
-        if down and position in flow.maps and position not in descended:
+        position, descend = stack.pop()
+        if descend and position in flow.maps and position not in descended:
             descended.add(position)
             stack += [(child, True) for child in flow.maps[position].members if code[child] in (FAILED, CANCELLED)]
-        if position in found or code[position] < COMPLETED:
+        if position in reopened or code[position] < COMPLETED:
             continue
-        found.add(position)
+        reopened.add(position)
         owner = flow.owner(position)
         if owner is not None:
             stack.append((owner, False))
         else:
             dependents = flow.graph.dependents[position]
             stack += [(dependent, True) for dependent in dependents if code[dependent] in (SKIPPED, CANCELLED)]
-    return found
+    return reopened
 
 
 def _reset(flow: ExecutionFlow, position: int) -> None:
@@ -139,7 +140,7 @@ def _reset(flow: ExecutionFlow, position: int) -> None:
 
 
 def _need_opened(flow: ExecutionFlow, position: int) -> None:
-    """Needs of a step that is not reset itself have not ended any more. What has begun is not taken back."""
+    """Update a step after one of its dependencies was reopened. A step that has already started is left alone."""
     table = flow.table
     table.missing[position] = len(table.unended_needs(position))
     ready = table.code[position] in (QUEUED, READY) and not table.attempt[position]
@@ -157,7 +158,7 @@ def _begin_again(flow: ExecutionFlow, position: int) -> None:
 
 
 def _all_failed(flow: ExecutionFlow) -> list[int]:
-    """The steps of the plan that failed or were cancelled, and such children of map steps that run."""
+    """Return the failed or cancelled plan steps, and the failed or cancelled children of running map steps."""
     table = flow.table
     ended = sorted([*table.at(FAILED), *table.at(CANCELLED)])
     return [position for position in ended if _goes_on(flow, flow.owner(position))]
@@ -168,16 +169,16 @@ def _goes_on(flow: ExecutionFlow, owner: int | None) -> bool:
 
 
 def _freed(flow: ExecutionFlow, position: int) -> list[int]:
-    """The steps that fail-fast cancelled because of this failure alone."""
+    """Return the steps that fail-fast cancelled solely because of this step's failure."""
     table, group = flow.table, flow.group(position)
-    freed: list[int] = []
+    cancelled: list[int] = []
     if table.code[position] != FAILED:
-        return freed
+        return cancelled
     if group is not None and group.failed and sum(table.code[member] == FAILED for member in group.members) == 1:
-        freed += [member for member in group.members if table.code[member] == CANCELLED]
+        cancelled += [member for member in group.members if table.code[member] == CANCELLED]
     if flow.failed_fast and position < flow.size and table.code.count(FAILED, 0, flow.size) == 1:
-        freed += [place for place in table.at(CANCELLED) if place < flow.size]
-    return freed
+        cancelled += [step for step in table.at(CANCELLED) if step < flow.size]
+    return cancelled
 
 
 def _must_be_able_to_go_on(flow: ExecutionFlow, position: int) -> None:
@@ -185,9 +186,9 @@ def _must_be_able_to_go_on(flow: ExecutionFlow, position: int) -> None:
     while owner is not None:
         code, name = flow.table.code[owner], flow.name(owner)
         if code in WENT_WELL or owner in flow.stopping:
-            raise UserError(f"{name} {_has(code)}: its children run no more")
+            raise UserError(f"{name} {_has(code)}, so its children can no longer run")
         if owner in flow.gathering:
-            raise UserError(f"{name} gathers what its children returned", "try again when it has ended")
+            raise UserError(f"{name} is collecting the results of its children", "try again when it has finished")
         owner = flow.owner(owner)
 
 
@@ -198,6 +199,6 @@ def _has(code: int) -> str:
         case "skipped" | "cancelled" as state:
             return f"was {state}"
         case "running":
-            return "runs"
+            return "is running"
         case "pending" | "ready":
             return "has not started"

@@ -1,6 +1,6 @@
-"""The consequences of a step's end in an execution: which steps it makes ready, skips, stops and unfolds.
+"""Propagation of step outcomes: which steps become ready, are skipped, are stopped or expand into children.
 
-Nothing here recurses along the needs: ends are worked off from a list that grows meanwhile, each in O(its dependents).
+Propagation is iterative, not recursive. Finished steps are processed from a worklist, each in O(its dependents).
 """
 
 from heapq import heappop, heappush
@@ -28,24 +28,24 @@ from coterie.engine.machine.step_graph import StepGraph
 
 
 class ExecutionFlow(StepGroups):
-    """The inside of an `ExecutionMachine`. Methods that end steps leave it to `spread` to draw what follows."""
+    """The internal state of an `ExecutionMachine`. After a method that ends steps, call `propagate`."""
 
     def __init__(self, graph: StepGraph, fail_fast: bool) -> None:
         super().__init__(graph)
         self.effects: list[Effect] = []
         self.stopping: dict[int, StepEnding] = {}
         self.gathering: set[int] = set()
-        self.waived: dict[int, str] = {}  # to be skipped, for that reason, when their turn comes
+        self.waived: dict[int, str] = {}  # steps to skip once their dependencies finish, with the reason
         self.paused = False
         self.failed_fast = False
         self.fails_fast = fail_fast
         self._just_ended: list[int] = []
         self._dues: list[tuple[int, int]] = []
 
-    # --- beginning ---
+    # --- starting ---
 
     def decide(self, position: int) -> None:
-        """Starts or skips a pending step of the plan where its needs say so."""
+        """Offer or skip a pending plan step if the outcomes of its dependencies decide the matter."""
         match self.table.verdict(position):
             case "run" if position in self.waived:
                 self.end(position, WAIVED, self.waived[position])
@@ -57,7 +57,7 @@ class ExecutionFlow(StepGroups):
                 pass
 
     def offer(self, position: int) -> None:
-        """Tells the driver that a step could start; queues it while its group is full or the execution is paused."""
+        """Emit `Ready` for a step, or queue it if its group is full or the execution is paused."""
         if self.paused:
             self.table.put(position, QUEUED)
             return
@@ -75,32 +75,32 @@ class ExecutionFlow(StepGroups):
         self.effects.append(Ready(position))
 
     def take_back(self, position: int, code: int) -> None:
-        """A step that could start cannot any more."""
-        before = self.table.put(position, code)
-        if before == READY:
+        """Move a ready or queued step back to state `code`."""
+        previous = self.table.put(position, code)
+        if previous == READY:
             self.effects.append(Withdraw(position))
             self.leave(position)
 
     def wait_until(self, position: int, due_ms: int) -> None:
-        """Tried again from `due_ms` on."""
-        before = self.table.put(position, WAITING)
+        """Schedule a retry at `due_ms`."""
+        previous = self.table.put(position, WAITING)
         self.table.due[position] = due_ms
         heappush(self._dues, (due_ms, position))
-        if before in (READY, RUNNING):
+        if previous in (READY, RUNNING):
             self.leave(position)
             self.fill(position)
 
     def wake(self, now_ms: int) -> None:
-        """Offers the steps whose time has come."""
-        due, dues = self.table.due, self._dues
-        while dues and dues[0][0] <= now_ms:
-            due_ms, position = heappop(dues)
+        """Offer the steps whose retries are due."""
+        due, retry_heap = self.table.due, self._dues
+        while retry_heap and retry_heap[0][0] <= now_ms:
+            due_ms, position = heappop(retry_heap)
             if due.get(position) == due_ms:
                 del due[position]
                 self.hurry(position)
 
     def hurry(self, position: int) -> None:
-        """Offers a step that waited for its next try; a child whose map step has yet to go on waits for that."""
+        """Offer a step that was waiting for a retry. A map child stays pending until its map step is running again."""
         self.table.due.pop(position, None)
         self.table.put(position, PENDING)
         owner = self.owner(position)
@@ -108,16 +108,16 @@ class ExecutionFlow(StepGroups):
             self.offer(position)
 
     def next_due_ms(self) -> int | None:
-        """The time at which `wake` has something to do."""
-        due, dues = self.table.due, self._dues
-        while dues and due.get(dues[0][1]) != dues[0][0]:
-            heappop(dues)
-        return dues[0][0] if dues else None
+        """Return when `wake` should next be called, or None."""
+        due, retry_heap = self.table.due, self._dues
+        while retry_heap and due.get(retry_heap[0][1]) != retry_heap[0][0]:
+            heappop(retry_heap)
+        return retry_heap[0][0] if retry_heap else None
 
     # --- children of map steps ---
 
     def begin_children(self, group: ActiveGroup) -> None:
-        """Offers those that have not begun; where none is left there is something to gather."""
+        """Offer the pending children. If all children have finished, gather their results."""
         code = self.table.code
         for child in group.members:
             if code[child] == PENDING:
@@ -141,20 +141,20 @@ class ExecutionFlow(StepGroups):
         else:
             self.end(owner, ending.code, ending.reason)
 
-    # --- ending ---
+    # --- finishing ---
 
     def end(self, position: int, code: int, reason: str = "") -> None:
-        """The step has ended; `spread` must follow."""
+        """Record that a step has finished. Call `propagate` afterward."""
         table = self.table
-        before = table.put(position, code)
+        previous = table.put(position, code)
         table.changed[position] = None
         if reason:
             table.reason[position] = reason
         elif table.reason:
             table.reason.pop(position, None)
-        if before == WAITING:
+        if previous == WAITING:
             del table.due[position]
-        elif self._group_of is not None and before in (READY, RUNNING):
+        elif self._group_of is not None and previous in (READY, RUNNING):
             self.leave(position)
         if self.stopping:
             self.stopping.pop(position, None)
@@ -168,10 +168,10 @@ class ExecutionFlow(StepGroups):
         self.gathering.discard(group.owner)
         if group.left:
             for child in group.members:
-                self.halt(child, StepEnding(CANCELLED, f"{self.name(group.owner)} has ended"))
+                self.halt(child, StepEnding(CANCELLED, f"{self.name(group.owner)} has finished"))
 
     def halt(self, position: int, ending: StepEnding) -> None:
-        """Ends a step by force, with its children: at once where it does not run, by stopping it where it does."""
+        """Force a step and its children to end: immediately if not running, otherwise by emitting `Stop`."""
         table = self.table
         code = table.code[position]
         if code >= COMPLETED:
@@ -192,17 +192,17 @@ class ExecutionFlow(StepGroups):
             self.halt(child, StepEnding(CANCELLED, ending.reason))
 
     def halt_all(self, ending: StepEnding) -> None:
-        """Ends everything that has not ended."""
+        """Halt every unfinished step."""
         for position in range(len(self.table.code)):
             self.halt(position, ending)
 
     def spread(self) -> None:
-        """Draws what follows from the steps that have just ended, and from those that end by that, and so on."""
+        """Apply the consequences of the steps that just finished, transitively."""
         code, missing, size = self.table.code, self.table.missing, self.size
         dependents, firsts = self.graph.dependents, self.graph.firsts
-        for position in self._just_ended:  # grows while it is walked
-            came_to = code[position]
-            if came_to == FAILED:
+        for position in self._just_ended:  # grows during iteration
+            outcome = code[position]
+            if outcome == FAILED:
                 self.fail_fast(position)
             if self._group_of is not None:
                 self._tell_group(position)
@@ -210,13 +210,13 @@ class ExecutionFlow(StepGroups):
                 for dependent in dependents[position]:
                     missing[dependent] -= 1
                     if code[dependent] == PENDING and (
-                        not missing[dependent] or (came_to < SKIPPED and dependent in firsts)
+                        not missing[dependent] or (outcome < SKIPPED and dependent in firsts)
                     ):
                         self.decide(dependent)
         self._just_ended.clear()
 
     def fail_fast(self, position: int) -> None:
-        """Ends what a failure is to end: the others of its group, or of the execution. Once for the first failure."""
+        """On the first failure, cancel the rest of the step's group or of the execution, if fail-fast is enabled."""
         group = self.group(position)
         reason = f"{self.name(position)} failed"
         if group is not None and group.fail_fast and not group.failed:
@@ -238,26 +238,26 @@ class ExecutionFlow(StepGroups):
         if group.queue:
             self.fill(position)
 
-    # --- room in groups, and pauses ---
+    # --- group slots and pausing ---
 
     def leave(self, position: int) -> None:
-        """Frees the place of a step in its group."""
+        """Release the step's slot in its group."""
         group = self.group(position)
         if group is not None:
             group.taken -= 1
 
     def fill(self, position: int) -> None:
-        """Gives the free places of its group to those that wait for one."""
+        """Assign the free slots of the step's group to queued members."""
         group = self.group(position)
         if group is None:
             return
         while group.queue and group.taken < group.limit:
             waiting = group.queue.popleft()
-            if self.table.code[waiting] == QUEUED:  # else it has ended or been told of since it was put there
+            if self.table.code[waiting] == QUEUED:  # otherwise it finished or was offered after being queued
                 self.offer(waiting)
 
     def pause(self) -> None:
-        """Takes back what has not started."""
+        """Pause the execution and withdraw its ready steps."""
         self.paused = True
         for position in self.table.at(READY):
             self.take_back(position, QUEUED)
@@ -265,7 +265,7 @@ class ExecutionFlow(StepGroups):
             group.queue.clear()
 
     def resume(self) -> None:
-        """Offers what the pause held up, in order of position."""
+        """Offer the steps held back by the pause, in position order."""
         self.paused = False
         for position in list(self.table.at(QUEUED)):
             self.offer(position)

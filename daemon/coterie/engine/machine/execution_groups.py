@@ -1,4 +1,4 @@
-"""The groups of an execution's steps under way: what the plan put together, and the children of each map step."""
+"""Runtime state of step groups: those declared in the plan, and the children of each map step."""
 
 from array import array
 from collections import deque
@@ -14,9 +14,9 @@ PLAIN: Final = Children()
 
 
 class ActiveGroup:
-    """A group under way. `taken` places are held by its ready and running members, the `queue` waits for one.
+    """The runtime state of a group. Ready and running members hold `used_slots`, and `queue` waits for a slot.
 
-    Of a map step's children: `owner` is that step, and `left` counts those that have not ended.
+    For the children of a map step, `owner` is the map step and `unfinished` counts the children that have not finished.
     """
 
     __slots__ = ("fail_fast", "failed", "first", "index", "left", "limit", "members", "owner", "queue", "rule", "taken")
@@ -44,7 +44,7 @@ class ActiveGroup:
 
 
 class StepGroups:
-    """Finds the group of a step, and the map step that it is a child of. `maps` has the children of each map step."""
+    """Lookup of a step's group and parent map step. `maps` holds the child group of each map step."""
 
     def __init__(self, graph: StepGraph) -> None:
         self.graph = graph
@@ -63,14 +63,14 @@ class StepGroups:
                 self.groups.append(ActiveGroup(index, group, members[index]))
 
     def group(self, position: int) -> ActiveGroup | None:
-        """The group that limits it."""
+        """Return the group that limits the step, if any."""
         if self._group_of is None:
             return None
         index = self._group_of[position]
         return None if index == NO_GROUP else self.groups[index]
 
     def owner(self, position: int) -> int | None:
-        """The map step that it is a child of."""
+        """Return the position of the step's parent map step, if any."""
         if position < self.size:
             return None
         group = self.group(position)
@@ -78,7 +78,7 @@ class StepGroups:
         return group.owner
 
     def name(self, position: int) -> str:
-        """Its id: `resize[3]` for the fourth child of `resize`."""
+        """Return the step's ID, such as `resize[3]` for the fourth child of `resize`."""
         indices = ""
         while (owner := self.owner(position)) is not None:
             indices = f"[{position - self.maps[owner].first}]{indices}"
@@ -86,7 +86,7 @@ class StepGroups:
         return self.graph.ids[position] + indices
 
     def grow(self, owner: int, count: int) -> ActiveGroup:
-        """A map step has `count` children, after all that are known; they begin when they are offered."""
+        """Append `count` children for map step `owner`. They do not start until offered."""
         rule = self.graph.children.get(owner, PLAIN) if owner < self.size else self._inner_rule(owner)
         first = self.table.grow(count)
         if self._group_of is None:

@@ -1,7 +1,7 @@
-"""One execution as a state machine: what happened in, what is to be done out. No I/O, no clock, no waiting.
+"""The state machine of an execution: events in, effects out. No I/O, clock access or waiting.
 
-Every transition costs the number of steps that it concerns, so a whole run costs O(steps + needs) (Kahn, 1962), and
-no more than that for a cancellation, a pause or a restart.
+Each transition costs time proportional to the steps that it affects, so a whole run costs O(steps + dependencies)
+(Kahn, 1962). The same bound holds for a cancellation, a pause or a restart.
 """
 
 from collections.abc import Iterable, Mapping
@@ -29,15 +29,15 @@ from coterie_protocols.errors import UserError
 
 
 class BadTransition(RuntimeError):
-    """The driver told of something that cannot have happened to the step where it stands: our own bug."""
+    """The driver reported an event that is impossible in the step's current state. This indicates a bug."""
 
 
 class ExecutionMachine(ExecutionReport):
-    """One execution. `compensable` are the positions of steps that can be undone.
+    """The state machine of one execution. `compensable` holds the positions of steps that can be undone.
 
-    Transitions take the time, in Unix milliseconds, as their last positional argument, and may leave effects, which
-    the driver takes with `take_effects`, and rows to be written, which it takes with `take_changed`. What the driver
-    says of a ready step by itself (that it failed, or is skipped) is not followed by a `Withdraw`.
+    Transitions take the time in Unix milliseconds as their last positional argument. The driver collects the resulting
+    effects with `take_effects` and the rows to write with `take_changed`. No `Withdraw` is emitted when the driver
+    itself reports that a ready step failed or was skipped.
     """
 
     @classmethod
@@ -53,10 +53,10 @@ class ExecutionMachine(ExecutionReport):
         expansions: Mapping[int, tuple[int, int]] | None = None,
         compensable: Iterable[int] = (),
     ) -> "ExecutionMachine":
-        """An execution as its rows tell it; `begin` goes on with it.
+        """Rebuild an execution from its stored rows. Call `begin` to continue it.
 
-        `expansions` has (position of the first child, their number) by map step. Steps that were running are lost: they
-        become ready again, and their row counts it. Raises ValueError where the expansions do not fit together.
+        `expansions` maps each map step to (position of its first child, child count). Steps that were running become
+        ready again, and their attempt is counted as lost. Raise ValueError if the expansions are inconsistent.
         """
         machine = cls(graph, fail_fast, compensable)
         execution_restore.restore(machine._flow, machine._undo, rows, expansions or {})
@@ -68,9 +68,9 @@ class ExecutionMachine(ExecutionReport):
     # --- the whole execution ---
 
     def begin(self, now_ms: int) -> None:
-        """Starts it, or goes on with it after `restore`. Once."""
+        """Start the execution, or continue it after `restore`. May be called only once."""
         if self._begun:
-            raise BadTransition("the execution has begun already")
+            raise BadTransition("the execution has already started")
         self._begun = True
         flow = self._flow
         if self._cancel_reason is not None:
@@ -83,20 +83,20 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
 
     def pause(self, now_ms: int) -> None:
-        """Starts nothing more until `resume`; what runs goes on."""
+        """Stop starting steps until `resume`. Running steps continue."""
         if self._cancel_reason is None and not self._flow.paused:
             self._flow.pause()
 
     def resume(self, now_ms: int) -> None:
-        """Goes on after a pause."""
+        """Resume a paused execution."""
         if self._flow.paused:
             self._flow.resume()
             self._go_on()
 
     def cancel(self, reason: str, now_ms: int) -> None:
-        """Ends everything that has not ended; what runs gets a Stop. It ends a pause too.
+        """Cancel all unfinished steps, emitting `Stop` for running ones, and clear any pause.
 
-        Where all steps have ended already, it does not change what the execution came to.
+        If all steps have already finished, the outcome is unchanged.
         """
         if self._cancel_reason is not None:
             return
@@ -109,17 +109,17 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
 
     def wake(self, now_ms: int) -> None:
-        """Steps whose time for another try has come become ready."""
+        """Make the steps whose retries are due ready."""
         self._flow.wake(now_ms)
 
     def next_due_ms(self) -> int | None:
-        """The time at which to call `wake`."""
+        """Return when `wake` should next be called, or None."""
         return self._flow.next_due_ms()
 
     # --- attempts ---
 
     def started(self, position: int, now_ms: int) -> None:
-        """A ready step was given room, and its next attempt begins."""
+        """Record that a ready step was admitted and is starting its next attempt."""
         table = self._table
         if table.code[position] != READY:
             raise self._bad(position, "started")
@@ -130,7 +130,7 @@ class ExecutionMachine(ExecutionReport):
             table.reason.pop(position, None)
 
     def completed(self, position: int, now_ms: int, *, arm: str | None = None) -> None:
-        """Ends a step that did its work, also where it was to be stopped. `arm` is what a conditional step chose."""
+        """Record that a step succeeded, even if it was being stopped. `arm` is the branch that a conditional chose."""
         if self._table.code[position] != RUNNING:
             raise self._bad(position, "completed")
         self._no_children_left(position, "completed")
@@ -141,9 +141,9 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
 
     def failed(self, position: int, reason: str, now_ms: int, *, tolerated: bool = False) -> None:
-        """Ends a step that failed for good, running or ready (no room in time). `tolerated`: that counts as completed.
+        """Record the final failure of a running step, or of a ready step that timed out in the queue.
 
-        A map step ends so once its children have been stopped.
+        A `tolerated` failure counts as completed. A map step fails only after its children have been stopped.
         """
         self._begun_and_not_ended(position, "failed")
         code = TOLERATED if tolerated else FAILED
@@ -158,10 +158,10 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
 
     def retry_at(self, position: int, due_ms: int, now_ms: int, *, reason: str = "") -> None:
-        """The attempt failed, and another one follows at `due_ms`; a step that was to be stopped ends instead."""
+        """Record a failed attempt and schedule a retry at `due_ms`. A step that was being stopped ends instead."""
         self._begun_and_not_ended(position, "retry_at")
         if position in self._flow.maps:
-            raise self._bad(position, "retry_at, but its children are tried again by themselves")
+            raise self._bad(position, "retried, because a map step's children are retried individually")
         ending = self._flow.stopping.get(position)
         if ending is not None:
             self._flow.end(position, ending.code, ending.reason)
@@ -173,14 +173,14 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
 
     def skipped(self, position: int, reason: str, now_ms: int) -> None:
-        """Its own condition is false."""
+        """Record that a step was skipped because its condition is false."""
         self._begun_and_not_ended(position, "skipped")
         self._no_children_left(position, "skipped")
         self._flow.end(position, SKIPPED, reason)
         self._go_on()
 
     def cancelled(self, position: int, now_ms: int, *, reason: str = "") -> None:
-        """Ends a step that was stopped."""
+        """Record that a running step has been stopped."""
         if self._table.code[position] != RUNNING:
             raise self._bad(position, "cancelled")
         self._no_children_left(position, "cancelled")
@@ -191,10 +191,10 @@ class ExecutionMachine(ExecutionReport):
     # --- children of map steps ---
 
     def expanded(self, position: int, count: int, now_ms: int) -> int:
-        """A running map step has `count` items. Returns the position of the first child; the others follow it.
+        """Create `count` children for a running map step and return the first of their consecutive positions.
 
-        The step goes on running until `Gather`. Its place in the graph says how many children run at a time, and
-        whether the first failure stops the others.
+        The map step stays running until `Gather`. The graph defines the children's concurrency limit and whether the
+        first failure stops the others.
         """
         flow = self._flow
         if self._table.code[position] != RUNNING or position in flow.maps:
@@ -209,25 +209,27 @@ class ExecutionMachine(ExecutionReport):
         self._go_on()
         return group.first
 
-    # --- what people do ---
+    # --- manual commands ---
 
     def skip_by_hand(self, position: int, reason: str, now_ms: int) -> None:
-        """Has a step that failed, was cancelled or has not ended count as completed without a result.
+        """Make a failed, cancelled or unfinished step count as completed, without a result.
 
-        One whose needs have not ended is pending until they have. Steps that were skipped or cancelled because of its
-        failure become pending again. Raises UserError, and changes nothing then.
+        A step with unfinished dependencies stays pending until they finish. Steps that were skipped or cancelled
+        because of its failure become pending again. Raise UserError, without changing anything, if it cannot be
+        skipped.
         """
         self._can_go_back()
         if self._cancel_reason is not None:
-            raise UserError("the execution was cancelled", "have its steps tried again instead")
+            raise UserError("the execution was cancelled", "retry its steps instead")
         execution_by_hand.skip(self._flow, position, reason)
         self._over = False
         self._go_on()
 
     def retry_by_hand(self, position: int | None, now_ms: int) -> None:
-        """Makes one step, or all that failed or were cancelled, pending again with what that had kept from running.
+        """Reset one step, or all failed and cancelled steps, to pending, along with the dependents that they blocked.
 
-        An execution that had ended goes on; completed steps stay completed. Raises UserError, and changes nothing then.
+        A finished execution is reopened, and completed steps stay completed. Raise UserError, without changing
+        anything, if there is nothing to retry.
         """
         self._can_go_back()
         execution_by_hand.retry(self._flow, position)
@@ -237,12 +239,12 @@ class ExecutionMachine(ExecutionReport):
 
     def _can_go_back(self) -> None:
         if self._undo.begun:
-            raise UserError("steps of the execution were undone after its failure", "rerun it as a new one")
+            raise UserError("steps of this execution were undone after it failed", "rerun it as a new execution")
 
-    # --- undoing ---
+    # --- compensation ---
 
     def compensated(self, position: int, ok: bool, message: str, now_ms: int) -> None:
-        """A completed step was undone, or could not be: the next follows in either case."""
+        """Record the outcome of a compensation. The next one starts whether or not this one succeeded."""
         if self._undo.current != position:
             raise self._bad(position, "compensated")
         self._undo.ended(ok)
@@ -251,24 +253,24 @@ class ExecutionMachine(ExecutionReport):
             self._table.reason[position] = message
         self._go_on()
 
-    # --- what there is to do and to write ---
+    # --- effects and changed rows ---
 
     def take_effects(self) -> list[Effect]:
-        """Returns the effects since the last call, in order."""
+        """Return the effects emitted since the last call, in order."""
         effects = self._flow.effects
         self._flow.effects = []
         return effects
 
     def take_changed(self) -> list[int]:
-        """The steps whose rows are to be written, since this was last asked."""
+        """Return the positions of the steps whose rows changed since the last call."""
         changed = self._table.changed
         self._table.changed = {}
         return list(changed)
 
-    # --- inside ---
+    # --- internals ---
 
     def _go_on(self) -> None:
-        """Draws the consequences of what was done, up to the end of the execution."""
+        """Propagate outcomes and, once all steps have finished, compensate or end the execution."""
         self._flow.spread()
         counts = self._table.counts
         if counts[RUNNING] or counts[READY] or counts[QUEUED] or self._over or not self._table.all_ended:
@@ -283,14 +285,14 @@ class ExecutionMachine(ExecutionReport):
         self._over = True
         self._flow.effects.append(Ended(outcome))
 
-    def _begun_and_not_ended(self, position: int, what: str) -> None:
+    def _begun_and_not_ended(self, position: int, transition: str) -> None:
         if self._table.code[position] not in (QUEUED, READY, RUNNING):
-            raise self._bad(position, what)
+            raise self._bad(position, transition)
 
-    def _no_children_left(self, position: int, what: str) -> None:
+    def _no_children_left(self, position: int, transition: str) -> None:
         group = self._flow.maps.get(position)
         if group is not None and group.left:
-            raise self._bad(position, f"{what} with {group.left} children that have not ended")
+            raise self._bad(position, f"{transition} with {group.left} unfinished children")
 
-    def _bad(self, position: int, what: str) -> BadTransition:
-        return BadTransition(f"{self.name(position)} {self.why(position)}: it cannot be {what}")
+    def _bad(self, position: int, transition: str) -> BadTransition:
+        return BadTransition(f"{self.name(position)} ({self.why(position)}) cannot be {transition}")

@@ -1,4 +1,4 @@
-"""Reports the states of an execution and its steps, and the reasons in plain English."""
+"""Read-only queries on the state of an execution and its steps, with human-readable reasons."""
 
 from collections.abc import Iterable, Iterator
 
@@ -27,7 +27,7 @@ from coterie.formats.humanize import listed
 
 
 class ExecutionReport:
-    """Answers for one execution, and changes nothing."""
+    """The read-only interface of an execution's state machine."""
 
     def __init__(self, graph: StepGraph, fail_fast: bool = False, compensable: Iterable[int] = ()) -> None:
         self._flow = ExecutionFlow(graph, fail_fast)
@@ -39,8 +39,10 @@ class ExecutionReport:
 
     @property
     def run_state(self) -> RunState:
-        """The state of the execution: cancelled as soon as that was asked for, else the outcome once all steps have
-        ended. Some may have to be undone then before `Ended`; a pause holds that up.
+        """The state of the execution.
+
+        It is "cancelled" as soon as cancellation is requested, and otherwise becomes final once all steps have
+        finished. Compensations may still run between then and `Ended`; a pause delays them.
         """
         if self._cancel_reason is not None:
             return "cancelled"
@@ -51,49 +53,49 @@ class ExecutionReport:
         return self._outcome() if self._table.all_ended else "running"
 
     def state(self, position: int) -> StepState:
-        """The state of a step. Raises IndexError."""
+        """Return the state of a step. Raise IndexError for an invalid position."""
         return STATES[self._table.code[position]]
 
     def attempts(self, position: int) -> int:
-        """The number of times that a step was started."""
+        """Return how many times the step has been started."""
         return self._table.attempt[position]
 
     def losses(self, position: int) -> int:
-        """The number of a step's attempts that were lost with the engine."""
+        """Return how many of the step's attempts were lost to engine crashes."""
         return self._table.lost.get(position, 0)
 
     def succeeded(self, position: int) -> bool:
-        """Has it completed, or does it count as completed?"""
+        """Return whether the step completed or counts as completed."""
         return COMPLETED <= self._table.code[position] < SKIPPED
 
     def counts(self) -> dict[StepState, int]:
-        """Counts the steps by state, children included, in constant time."""
+        """Count the steps by state, including map children, in constant time."""
         counts = self._table.counts
         return {state: sum(counts[code] for code in codes) for state, codes in CODES.items()}
 
     def positions_in(self, state: StepState) -> Iterator[int]:
-        """The steps that stand there, in no particular order."""
+        """Yield the positions of the steps in `state`, in no particular order."""
         for code in CODES[state]:
             yield from self._table.at(code)
 
     def why(self, position: int) -> str:
-        """The reason for the state of a step, in one sentence without a full stop. Raises IndexError."""
+        """Return the reason for a step's state, without a final period. Raise IndexError for an invalid position."""
         return why(self._flow, position)
 
     def name(self, position: int) -> str:
-        """Its id, `resize[3]` for the fourth child of `resize`. Raises IndexError."""
+        """Return the step's ID, such as `resize[3]` for the fourth child of `resize`. Raise IndexError."""
         return self._flow.name(position)
 
     def expansion(self, position: int) -> tuple[int, int]:
-        """The position of the first child of a map step and their number; (0, 0) where it has none yet."""
+        """Return the position of a map step's first child and the child count, or (0, 0) before expansion."""
         group = self._flow.maps.get(position)
         return (0, 0) if group is None else (group.first, len(group.members))
 
     def row(self, position: int) -> StepRow:
-        """The record of a step; the driver fills in times and results.
+        """Return the step's journal row, without times and results, which the driver adds.
 
-        A running step that is being stopped has the reason of that. One that a person had skipped is `tolerated`, also
-        before it has ended.
+        A running step that is being stopped carries the reason for the stop. A manually skipped step is `tolerated`,
+        even before it finishes.
         """
         table, flow = self._table, self._flow
         code = table.code[position]
@@ -109,7 +111,7 @@ class ExecutionReport:
         row.tolerated = code in (TOLERATED, WAIVED) or position in flow.waived
         row.reason = reason(flow, position)
         ending = flow.stopping.get(position)
-        if ending is not None and ending.code in (WAIVED, CANCELLED):  # else a map step: its children tell of it again
+        if ending is not None and ending.code in (WAIVED, CANCELLED):  # else a map step, whose children's rows imply it
             row.tolerated, row.reason = ending.code == WAIVED, ending.reason
         return row
 
@@ -123,105 +125,105 @@ class ExecutionReport:
 
 
 def why(flow: ExecutionFlow, position: int) -> str:
-    """One sentence, without its full stop. Raises IndexError."""
-    told = reason(flow, position)
+    """Return the reason for a step's state, without a final period. Raise IndexError for an invalid position."""
+    detail = reason(flow, position)
     match flow.table.code[position]:
         case code if code == PENDING:
             return _why_pending(flow, position)
         case code if code == WAITING:
-            return _with("waits to be tried again", told)
+            return _with("waiting to retry", detail)
         case code if code == QUEUED:
             return _why_queued(flow, position)
         case code if code == READY:
-            return "is ready and waits for room"
+            return "ready and waiting for a free slot"
         case code if code == RUNNING:
             return _why_running(flow, position)
         case code if code == COMPLETED:
             arm = flow.table.arm.get(position)
-            return "completed" if arm is None else f"completed: chose arm '{arm}'"
+            return "completed" if arm is None else f"completed: chose branch '{arm}'"
         case code if code == TOLERATED:
-            return _with("failed, which is tolerated", told)
+            return _with("failed (tolerated)", detail)
         case code if code == WAIVED:
-            return _with("skipped by a person", told)
+            return _with("skipped by a user", detail)
         case code if code == SKIPPED:
-            return _with("skipped", told)
+            return _with("skipped", detail)
         case code if code == FAILED:
-            return _with("failed", told)
+            return _with("failed", detail)
         case _:
-            return _with("cancelled", told)
+            return _with("cancelled", detail)
 
 
 def reason(flow: ExecutionFlow, position: int) -> str:
-    """The reason that is kept with a step: the one that was given, or the rule by which it was skipped."""
-    given = flow.table.reason.get(position) or flow.waived.get(position)
-    if given is not None:
-        return given
+    """Return the reason to store with a step: the explicit one, or else the rule that skipped it."""
+    explicit_reason = flow.table.reason.get(position) or flow.waived.get(position)
+    if explicit_reason is not None:
+        return explicit_reason
     return skipped_by(flow, position) if flow.table.code[position] == SKIPPED else ""
 
 
 def skipped_by(flow: ExecutionFlow, position: int) -> str:
-    """Names the needs because of which a step is skipped; empty if they do not skip it."""
+    """Describe the dependencies that cause a step to be skipped, or return "" if they do not."""
     table, graph = flow.table, flow.graph
     if position >= flow.size or table.verdict(position) != "skip":
         return ""
     for need, arm in graph.arms.get(position, ()):
         if table.arm.get(need) != arm:
-            return f"arm '{arm}' of {graph.ids[need]} was not chosen"
+            return f"branch '{arm}' of {graph.ids[need]} was not chosen"
     merge, needs = graph.merge[position], graph.needs[position]
     if merge in ("any", "first"):
         return f"none of {_names(flow, needs)} completed" if len(needs) > 1 else _came_to(flow, needs)
-    bad = [need for need in needs if table.code[need] >= FAILED]
-    if not bad or merge == "all":
-        bad = [need for need in needs if table.code[need] >= SKIPPED]
-    return _came_to(flow, bad)
+    blocking = [need for need in needs if table.code[need] >= FAILED]
+    if not blocking or merge == "all":
+        blocking = [need for need in needs if table.code[need] >= SKIPPED]
+    return _came_to(flow, blocking)
 
 
 def _came_to(flow: ExecutionFlow, needs: list[int] | tuple[int, ...]) -> str:
-    """`fetch and parse failed and check was skipped`."""
+    """Describe the outcomes of steps, as in `fetch and parse failed and check was skipped`."""
     clauses: list[str] = []
-    for code, one, many in (
+    for code, singular, plural in (
         (FAILED, "failed", "failed"),
         (CANCELLED, "was cancelled", "were cancelled"),
         (SKIPPED, "was skipped", "were skipped"),
     ):
-        found = [need for need in needs if flow.table.code[need] == code]
-        if found:
-            clauses.append(f"{_names(flow, found)} {one if len(found) == 1 else many}")
+        matching = [need for need in needs if flow.table.code[need] == code]
+        if matching:
+            clauses.append(f"{_names(flow, matching)} {singular if len(matching) == 1 else plural}")
     return listed(clauses)
 
 
 def _why_pending(flow: ExecutionFlow, position: int) -> str:
     owner = flow.owner(position)
     if owner is not None:
-        return f"waits for {flow.name(owner)} to go on"
+        return f"waiting for {flow.name(owner)} to resume"
     needs = flow.table.unended_needs(position)
-    waits = f"waits for {_names(flow, needs)}" if needs else "waits for the execution to begin"
-    return f"{waits}, and is skipped then: {flow.waived[position]}" if position in flow.waived else waits
+    description = f"waiting for {_names(flow, needs)}" if needs else "waiting for the execution to start"
+    return f"{description}, then will be skipped: {flow.waived[position]}" if position in flow.waived else description
 
 
 def _why_queued(flow: ExecutionFlow, position: int) -> str:
     if flow.paused:
-        return "waits for the execution to be resumed: it is paused"
+        return "waiting for the paused execution to be resumed"
     group = flow.group(position)
     assert group is not None
-    return f"waits for one of the {group.limit} that may run at a time"
+    return f"waiting for a free slot: at most {group.limit} may run at a time"
 
 
 def _why_running(flow: ExecutionFlow, position: int) -> str:
     ending = flow.stopping.get(position)
     if ending is not None:
-        return _with("is being stopped", ending.reason)
+        return _with("stopping", ending.reason)
     group = flow.maps.get(position)
     if group is None:
-        return "runs"
+        return "running"
     if not group.left:
-        return f"gathers what its {len(group.members)} children returned"
-    return f"waits for {group.left} of its {len(group.members)} children"
+        return f"collecting the results of its {len(group.members)} children"
+    return f"waiting for {group.left} of its {len(group.members)} children"
 
 
 def _names(flow: ExecutionFlow, positions: list[int] | tuple[int, ...]) -> str:
     return listed([flow.name(position) for position in positions])
 
 
-def _with(words: str, told: str) -> str:
-    return f"{words}: {told}" if told else words
+def _with(summary: str, detail: str) -> str:
+    return f"{summary}: {detail}" if detail else summary

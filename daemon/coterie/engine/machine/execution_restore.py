@@ -1,4 +1,4 @@
-"""Takes up the state of an execution where its rows end."""
+"""Restoration of an execution's state from its stored rows."""
 
 from collections.abc import Iterable, Mapping
 
@@ -19,21 +19,21 @@ from coterie.engine.machine.execution_undo import Undo
 def restore(
     flow: ExecutionFlow, undo: Undo, rows: Iterable[StepRow], expansions: Mapping[int, tuple[int, int]]
 ) -> None:
-    """Fills a fresh flow. What was running is lost, and due at once; what was being stopped has ended so.
+    """Populate a new flow. Running steps become lost and due immediately; steps that were being stopped are ended.
 
-    Raises ValueError where the expansions do not follow upon each other.
+    Raise ValueError if the expansions are not contiguous.
     """
     for owner, (first, count) in sorted(expansions.items(), key=lambda expansion: expansion[1]):
         if first != len(flow.table.code):
-            raise ValueError(f"the children of {owner} begin at {first}, not at {len(flow.table.code)}")
+            raise ValueError(f"the children of {owner} start at position {first}, expected {len(flow.table.code)}")
         flow.grow(owner, count)
-    told: list[tuple[int, str]] = []
+    skip_reasons: list[tuple[int, str]] = []
     for row in sorted(rows, key=lambda row: (row.ended_ms or 0, row.position)):
         _put(flow, undo, row)
         if row.reason and row.state == "skipped":
-            told.append((row.position, row.reason))
+            skip_reasons.append((row.position, row.reason))
     _count(flow)
-    for position, reason in told:
+    for position, reason in skip_reasons:
         if reason != skipped_by(flow, position):
             flow.table.reason[position] = reason
     _set_failed_fast(flow)
@@ -72,7 +72,7 @@ def _put(flow: ExecutionFlow, undo: Undo, row: StepRow) -> None:
 
 
 def _put_running(flow: ExecutionFlow, row: StepRow) -> None:
-    """Restores a running step: with a reason it was being stopped; with `tolerated` a person had it skipped."""
+    """Restore a running step. A reason means that it was being stopped, and `tolerated` that a user skipped it."""
     table, position = flow.table, row.position
     if row.reason:
         table.put(position, WAIVED if row.tolerated else CANCELLED)
@@ -86,15 +86,15 @@ def _put_running(flow: ExecutionFlow, row: StepRow) -> None:
 
 
 def _count(flow: ExecutionFlow) -> None:
-    """Counts what is left for dependents and groups, and ends the children that their map step left behind."""
+    """Recompute the dependency and group counters, and cancel the unfinished children of finished map steps."""
     table, code = flow.table, flow.table.code
-    for group in flow.maps.values():  # those further in come later
+    for group in flow.maps.values():  # outer maps come before nested ones
         if code[group.owner] >= COMPLETED:
             for child in group.members:
                 if code[child] < COMPLETED:
                     table.due.pop(child, None)
                     table.put(child, CANCELLED)
-                    table.reason[child] = f"{flow.name(group.owner)} has ended"
+                    table.reason[child] = f"{flow.name(group.owner)} has finished"
                     table.changed[child] = None
         group.left = sum(1 for child in group.members if code[child] < COMPLETED)
     for position in range(flow.size):
@@ -104,7 +104,7 @@ def _count(flow: ExecutionFlow) -> None:
 
 
 def _set_failed_fast(flow: ExecutionFlow) -> None:
-    """Fail-fast had its effect where there is a failure and nothing left to be stopped."""
+    """Mark fail-fast as already applied wherever a step has failed and nothing is left to stop."""
     code = flow.table.code
     flow.failed_fast = flow.fails_fast and flow.table.all_ended and code.find(FAILED, 0, flow.size) >= 0
     for group in flow.groups:

@@ -1,7 +1,6 @@
-"""The states of all steps of an execution, column by column, and the rules of merging.
+"""A columnar table of step states, the merge rules, and the effects of an `ExecutionMachine`.
 
-The effects are what an `ExecutionMachine` asks its driver for, in this order: a later one may undo an
-earlier one.
+The driver must apply effects in the order emitted, because a later one may revoke an earlier one.
 """
 
 from array import array
@@ -13,17 +12,17 @@ from typing import Final, Literal, NamedTuple
 from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import StepState
 
-# Finer than StepState, and in an order in which one comparison answers most questions.
-PENDING: Final = 0  # some of its needs have not ended
-WAITING: Final = 1  # for another try
-QUEUED: Final = 2  # could start, but its group has no room or the execution is paused
-READY: Final = 3  # the driver was told
+# More detailed than StepState, and ordered so that most checks are a single comparison.
+PENDING: Final = 0  # has unfinished dependencies
+WAITING: Final = 1  # waiting for a retry
+QUEUED: Final = 2  # runnable, but its group is full or the execution is paused
+READY: Final = 3  # offered to the driver
 RUNNING: Final = 4
-COMPLETED: Final = 5  # from here on it has ended
-TOLERATED: Final = 6  # failed, and counts as completed
-WAIVED: Final = 7  # skipped by a person, and counts as completed
-SKIPPED: Final = 8  # from here on it does not count as completed
-FAILED: Final = 9  # from here on it keeps those that need it from running
+COMPLETED: Final = 5  # this and all higher codes are final
+TOLERATED: Final = 6  # failed, but counts as completed
+WAIVED: Final = 7  # skipped by a user; counts as completed
+SKIPPED: Final = 8  # this and all higher codes do not count as completed
+FAILED: Final = 9  # this and all higher codes block dependents
 CANCELLED: Final = 10
 
 STATES: Final[tuple[StepState, ...]] = (
@@ -47,11 +46,11 @@ Verdict = Literal["run", "skip", "wait"]
 
 
 class ExecutionTable:
-    """One row a step, children of maps after the steps of the plan (`size` is the number of those).
+    """The state of every step, indexed by position. Map children follow the `size` steps of the plan.
 
-    `code` is where it stands, `missing` the number of its needs that have not ended (right while it is PENDING), and
-    `attempt` its starts. What few steps have is kept by position: `lost` starts, the `arm` of a conditional, a `reason`
-    that was given, and in milliseconds when it is `due`. `changed` has those whose row must be written.
+    `code` is the state, `missing` the number of unfinished dependencies (valid while PENDING), and `attempt` the number
+    of starts. Sparse columns are dicts: `lost` attempts, the `arm` (branch) chosen by a conditional, an explicit
+    `reason`, and the `due` time of a retry in milliseconds. `changed` holds the positions whose rows must be written.
     """
 
     __slots__ = ("arm", "attempt", "changed", "code", "counts", "due", "graph", "lost", "missing", "reason", "size")
@@ -70,7 +69,7 @@ class ExecutionTable:
         self.changed: dict[int, None] = {}
 
     def grow(self, count: int) -> int:
-        """Adds `count` rows, and returns the position of the first."""
+        """Add `count` rows and return the position of the first."""
         first = len(self.code)
         self.code.extend(bytes(count))
         self.attempt.extend(repeat(0, count))
@@ -78,47 +77,47 @@ class ExecutionTable:
         return first
 
     def put(self, position: int, code: int) -> int:
-        """The step stands at `code` now; returns where it stood."""
-        before = self.code[position]
+        """Set a step's state code and return the previous one."""
+        previous = self.code[position]
         self.code[position] = code
         counts = self.counts
-        counts[before] -= 1
+        counts[previous] -= 1
         counts[code] += 1
-        return before
+        return previous
 
     @property
     def all_ended(self) -> bool:
-        """Has every step ended?"""
+        """Whether every step has finished."""
         return not any(self.counts[:COMPLETED])
 
     def at(self, code: int) -> Iterator[int]:
-        """The positions that stand there, in order. Safe against changes on the way."""
+        """Yield the positions with this state code, in order. The table may be modified during iteration."""
         position = self.code.find(code)
         while position >= 0:
             yield position
             position = self.code.find(code, position + 1)
 
     def unended_needs(self, position: int) -> list[int]:
-        """The needs of a step that have not ended."""
+        """Return the step's unfinished dependencies."""
         return [need for need in self.graph.needs[position] if self.code[need] < COMPLETED]
 
     def verdict(self, position: int) -> Verdict:
-        """Does a step of the plan run, by its merge rule and arms? It waits while that cannot be said.
+        """Decide from its merge rule and branches whether a plan step runs, is skipped, or must wait.
 
-        Only `first` can say yes before all needs have ended; no is never said before.
+        Only the `first` rule can yield "run" before all dependencies have finished. No rule yields "skip" that early.
         """
-        all_ended = not self.missing[position]
+        all_finished = not self.missing[position]
         needs = self.graph.needs[position]
         if not needs:
             return "run"
         if position in self.graph.arms and not self.arms_chosen(position):
-            return "skip" if all_ended else "wait"
+            return "skip" if all_finished else "wait"
         code = self.code
         match self.graph.merge[position]:
             case "first":
                 if any(COMPLETED <= code[need] < SKIPPED for need in needs):
                     return "run"
-                return "skip" if all_ended else "wait"
+                return "skip" if all_finished else "wait"
             case "ended":
                 runs = True
             case "none-failed":
@@ -128,54 +127,54 @@ class ExecutionTable:
                 runs = _span(code, needs)[1] < SKIPPED
             case "any":
                 runs = _span(code, needs)[0] < SKIPPED
-        return "wait" if not all_ended else "run" if runs else "skip"
+        return "wait" if not all_finished else "run" if runs else "skip"
 
     def arms_chosen(self, position: int) -> bool:
-        """Has every conditional step that it names an arm of chosen that arm?"""
+        """Return whether every conditional step chose the branch that this step requires."""
         return all(self.arm.get(need) == arm for need, arm in self.graph.arms[position])
 
 
 def _span(code: bytearray, needs: tuple[int, ...]) -> tuple[int, int]:
-    """The best and the worst that they stand at."""
+    """Return the lowest (best) and highest (worst) state codes of the dependencies."""
     if len(needs) == 1:
-        only = code[needs[0]]
-        return only, only
-    found = [code[need] for need in needs]
-    return min(found), max(found)
+        single = code[needs[0]]
+        return single, single
+    codes = [code[need] for need in needs]
+    return min(codes), max(codes)
 
 
 Outcome = Literal["completed", "failed", "cancelled"]
-"""The possible ends of an execution."""
+"""The final states of an execution."""
 
-# Not frozen: a frozen one takes three times as long to make, and one is made for every step.
+# Not frozen: frozen dataclasses take three times as long to construct, and one is created per step.
 
 
 @dataclass(slots=True)
 class Ready:
-    """Start this step as soon as there is room for it, and say `started` then."""
+    """Effect: start this step once it is admitted, then call `mark_started`."""
 
     position: int
 
 
 @dataclass(slots=True)
 class Withdraw:
-    """Start this step no more: it is ready no longer."""
+    """Effect: do not start this step, because it is no longer ready."""
 
     position: int
 
 
 @dataclass(slots=True)
 class Stop:
-    """Stop this running step; `cancelled` follows, or how it ended before it could be stopped."""
+    """Effect: stop this running step, then call `mark_cancelled`, or report its outcome if it finished first."""
 
     position: int
 
 
 @dataclass(slots=True)
 class Gather:
-    """All children of this map step have ended: make its result of theirs, and say `completed` or `failed`.
+    """Effect: combine the results of this map step's finished children, then call `mark_completed` or `mark_failed`.
 
-    Asked for again where a person had some of the children tried again.
+    Emitted again if a user retries some of the children.
     """
 
     position: int
@@ -183,14 +182,14 @@ class Gather:
 
 @dataclass(slots=True)
 class Compensate:
-    """Undo this completed step and say `compensated`."""
+    """Effect: undo this completed step, then call `mark_compensated`."""
 
     position: int
 
 
 @dataclass(slots=True)
 class Ended:
-    """The execution has come to its end."""
+    """Effect: the execution has finished."""
 
     state: Outcome
 
@@ -199,7 +198,7 @@ Effect = Ready | Withdraw | Stop | Gather | Compensate | Ended
 
 
 class StepEnding(NamedTuple):
-    """The state and the reason with which a step that is being stopped will end."""
+    """The state and reason that a step will have once it has been stopped."""
 
     code: int
     reason: str

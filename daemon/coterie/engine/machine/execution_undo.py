@@ -1,7 +1,7 @@
-"""Undoes completed steps of an execution that came to nothing: one after another, the last completed first (saga).
+"""Saga compensation: undo the completed steps of an unsuccessful execution one at a time, in reverse order.
 
-Garcia-Molina and Salem, "Sagas", SIGMOD 1987. Their order is that of the times at which they completed, and where these
-are equal that of the needs, so that it is the same after a restart.
+See Garcia-Molina and Salem, "Sagas", SIGMOD 1987. Steps are ordered by completion time, with ties broken by dependency
+order, so that the order is the same after a restart.
 """
 
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from coterie.engine.machine.execution_flow import ExecutionFlow
 
 
 class Undo:
-    """`done` has how each came out, "done" or "failed"; `current` is being undone."""
+    """The progress of compensation. `outcomes` maps positions to "done" or "failed"; `current` is being undone."""
 
     def __init__(self, flow: ExecutionFlow, compensable: Iterable[int]) -> None:
         self._flow = flow
@@ -22,16 +22,16 @@ class Undo:
 
     @property
     def begun(self) -> bool:
-        """Has anything been undone, or is it being?"""
+        """Whether any compensation has started."""
         return self.current is not None or bool(self.done)
 
     @property
     def left(self) -> bool:
-        """Is there anything more to undo?"""
+        """Whether any step remains to be compensated."""
         return len(self._completed) > len(self.done)
 
     def completed(self, position: int, ended_ms: int) -> None:
-        """A step completed; it is undone later if it is one that can be."""
+        """Record a completed step for later compensation, if it is compensable."""
         if position < self._flow.size:
             compensable = position in self._compensable
         else:
@@ -41,27 +41,29 @@ class Undo:
             self._completed.append((ended_ms, position))
 
     def next(self) -> int:
-        """Begins with the next one and returns it; from the first on there is no way back. Raises IndexError."""
+        """Start the next compensation and return its position. This is irreversible. Raise IndexError if none
+        remain.
+        """
         if self._plan is None:
             self._plan = self._in_order()
         self.current = self._plan.pop()
         return self.current
 
     def ended(self, ok: bool) -> None:
-        """The current one came out so."""
+        """Record the outcome of the current compensation."""
         assert self.current is not None
         self.done[self.current] = "done" if ok else "failed"
         self.current = None
 
     def _in_order(self) -> list[int]:
         flow = self._flow
-        rank = {position: place for place, position in enumerate(flow.graph.order())} if self._completed else {}
+        rank = {position: index for index, position in enumerate(flow.graph.order())} if self._completed else {}
 
         def key(completion: tuple[int, int]) -> tuple[int, int, int]:
             ended_ms, position = completion
             root = position
             while (owner := flow.owner(root)) is not None:
                 root = owner
-            return ended_ms, rank[root], -position  # children end before their map step, and stand behind it
+            return ended_ms, rank[root], -position  # children finish before their map step but have higher positions
 
         return [position for _, position in sorted(self._completed, key=key) if position not in self.done]

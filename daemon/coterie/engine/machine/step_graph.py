@@ -1,6 +1,6 @@
-"""The steps of an execution as ints: their graph, with groups that share a limit, and their ids and definitions.
+"""The step graph of an execution, indexed by integer position, with its groups, IDs and specs.
 
-The position of a step is its place in the plan. No object is made for a step: 100,000 of them are a few flat lists.
+A step's position is its index in the plan. There is no object per step, so 100,000 steps take only a few flat lists.
 """
 
 from bisect import bisect_right
@@ -20,14 +20,14 @@ _NO_ITEM: Final = (None, None)
 
 
 class BadGraph(ValueError):
-    """The steps do not make a graph that can be run; the text names them."""
+    """The steps do not form an executable graph. The message names the steps involved."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepGroup:
-    """Steps that belong together. At most `max_concurrent` run at a time (0: no limit).
+    """A group of steps, of which at most `max_concurrent` run at a time (0 means unlimited).
 
-    With `fail_fast`, the first failure among them that is not tolerated stops the others.
+    With `fail_fast`, the first failure that is not tolerated stops the other members.
     """
 
     max_concurrent: int = 0
@@ -36,7 +36,7 @@ class StepGroup:
 
 @dataclass(frozen=True, slots=True)
 class Children:
-    """The common settings of a map step's children: their group, may they be undone, and their own children."""
+    """Settings for a map step's children: their group, whether they are compensable, and those of nested children."""
 
     group: StepGroup = StepGroup()
     compensable: bool = False
@@ -44,11 +44,11 @@ class Children:
 
 
 class StepGraph:
-    """Steps in the order in which they are told of when several become ready. Raises BadGraph.
+    """The dependency graph of a workflow. Steps that become ready together are offered in position order.
 
-    `needs` come as ids, and `arms` by position as ids and arms; the ids in it must also be among the needs. `group_of`
-    has an index into `groups` for each step, -1 for those in none. `children` tells of map steps, by position. All that
-    is kept is by position.
+    `needs` lists each step's dependencies by ID. `arms` maps a position to {conditional step ID: required branch};
+    those IDs must also be in its needs. `group_of` is each step's index into `groups`, or -1 for none. `children` holds
+    the settings of map steps by position. IDs are converted to positions for storage. Raises InvalidStepGraph.
     """
 
     __slots__ = ("arms", "children", "dependents", "firsts", "group_of", "groups", "ids", "merge", "needs", "position")
@@ -67,7 +67,7 @@ class StepGraph:
         self.position: dict[str, int] = dict(zip(self.ids, range(len(self.ids)), strict=True))
         if len(self.position) != len(self.ids):
             repeated = [id_ for id_, times in Counter(self.ids).items() if times > 1]
-            raise BadGraph(f"more than one step has the id {listed(repeated)}")
+            raise BadGraph(f"more than one step has the ID {listed(repeated)}")
         self.merge: list[Merge] = [_DEFAULT] * len(self.ids) if merge is None else list(merge)
         self.groups: tuple[StepGroup, ...] = tuple(groups)
         self.group_of: Sequence[int] | None = None if group_of is None else list(group_of)
@@ -87,27 +87,27 @@ class StepGraph:
 
     @classmethod
     def of_spec(cls, spec: WorkflowSpec) -> "StepGraph":
-        """The graph of a workflow. Raises BadGraph; a planned workflow makes none."""
+        """Build the graph of a workflow. Raise InvalidStepGraph, which cannot happen for a planned workflow."""
         steps = spec.steps
-        in_use = fields_in_use(steps).fields  # to ask a step for what it does not say costs more than all the rest here
+        in_use = fields_in_use(steps).fields  # reading an unset field of a sparse step would dominate the cost here
         arms = enumerate(map(attrgetter("arms"), steps)) if "arms" in in_use else ()
-        maps = [place for place, type_ in enumerate(map(attrgetter("type"), steps)) if type_ == "map"]
+        maps = [index for index, type_ in enumerate(map(attrgetter("type"), steps)) if type_ == "map"]
         return cls(
             map(attrgetter("id"), steps),
             map(attrgetter("needs"), steps) if "needs" in in_use else [()] * len(steps),
             list(map(attrgetter("merge"), steps)) if "merge" in in_use else None,
-            {place: named for place, named in arms if named},
+            {index: named for index, named in arms if named},
             children={
-                place: _children_of(steps[place].config, spec.fail_fast and not steps[place].tolerated)
-                for place in maps
+                index: _children_of(steps[index].config, spec.fail_fast and not steps[index].tolerated)
+                for index in maps
             },
         )
 
     def order(self) -> list[int]:
-        """All positions so that each comes after its needs (Kahn, 1962); short of those in or behind a cycle."""
+        """Return the positions in topological order (Kahn, 1962), omitting steps in or downstream of a cycle."""
         missing = list(map(len, self.needs))
         order = [position for position, count in enumerate(missing) if not count]
-        for position in order:  # grows while it is walked
+        for position in order:  # grows during iteration
             for dependent in self.dependents[position]:
                 missing[dependent] -= 1
                 if not missing[dependent]:
@@ -115,30 +115,32 @@ class StepGraph:
         return order
 
     def _connect(self, needs: Iterable[Sequence[str]]) -> bool:
-        """Fills needs and dependents; says whether each step comes after its needs, so that there is no cycle."""
-        position, dependents, kept = self.position, self.dependents, self.needs
+        """Populate `needs` and `dependents`. Return whether the steps are already in topological order, hence
+        acyclic.
+        """
+        position, dependents, all_needs = self.position, self.dependents, self.needs
         in_order = True
-        for place, named in enumerate(needs):
+        for index, need_ids in enumerate(needs):
             try:
-                if not named:
-                    found: tuple[int, ...] = ()
-                elif len(named) == 1:
-                    found = (position[named[0]],)
+                if not need_ids:
+                    need_positions: tuple[int, ...] = ()
+                elif len(need_ids) == 1:
+                    need_positions = (position[need_ids[0]],)
                 else:
-                    found = tuple(dict.fromkeys([position[need] for need in named]))
+                    need_positions = tuple(dict.fromkeys([position[need] for need in need_ids]))
             except KeyError as error:
-                raise BadGraph(f"{self.ids[place]} needs {error.args[0]}, which does not exist") from None
-            kept.append(found)
-            for need in found:
-                if need >= place:
+                raise BadGraph(f"{self.ids[index]} needs {error.args[0]}, which does not exist") from None
+            all_needs.append(need_positions)
+            for need in need_positions:
+                if need >= index:
                     in_order = False
-                known = dependents[need]
-                if not known:
-                    dependents[need] = (place,)
-                elif isinstance(known, list):
-                    known.append(place)
+                existing = dependents[need]
+                if not existing:
+                    dependents[need] = (index,)
+                elif isinstance(existing, list):
+                    existing.append(index)
                 else:
-                    dependents[need] = [*known, place]
+                    dependents[need] = [*existing, index]
         return in_order
 
     def _check(self) -> None:
@@ -147,40 +149,38 @@ class StepGraph:
             raise BadGraph(f"{count} steps, but {len(self.needs)} lists of needs and {len(self.merge)} merge rules")
         unknown = set(self.merge) - MERGES
         if unknown:
-            place = next(place for place, rule in enumerate(self.merge) if rule in unknown)
-            raise BadGraph(f"{self.ids[place]} has the unknown merge rule {self.merge[place]}")
+            index = next(index for index, rule in enumerate(self.merge) if rule in unknown)
+            raise BadGraph(f"{self.ids[index]} has the unknown merge rule {self.merge[index]}")
         if self.group_of is not None:
             if len(self.group_of) != count:
                 raise BadGraph(f"{count} steps, but {len(self.group_of)} groups of steps")
-            for place, group in enumerate(self.group_of):
+            for index, group in enumerate(self.group_of):
                 if not -1 <= group < len(self.groups):
-                    raise BadGraph(f"{self.ids[place]} is of the unknown group {group}")
+                    raise BadGraph(f"{self.ids[index]} belongs to the unknown group {group}")
 
-    def _arms(self, position: int, named: Mapping[str, str]) -> tuple[tuple[int, str], ...]:
-        found = tuple((self.position.get(step, -1), arm) for step, arm in named.items())
-        for step, (place, _) in zip(named, found, strict=True):
-            if place not in self.needs[position]:
-                raise BadGraph(f"{self.ids[position]} wants an arm of {step}, which it does not need")
-        return found
+    def _arms(self, position: int, branches: Mapping[str, str]) -> tuple[tuple[int, str], ...]:
+        resolved = tuple((self.position.get(step, -1), arm) for step, arm in branches.items())
+        for step, (index, _) in zip(branches, resolved, strict=True):
+            if index not in self.needs[position]:
+                raise BadGraph(f"{self.ids[position]} requires a branch of {step} but does not depend on it")
+        return resolved
 
     def _refuse_cycles(self) -> None:
         order = self.order()
         if len(order) == len(self.ids):
             return
-        left = set(range(len(self.ids))).difference(order)
-        walked: dict[int, None] = {}
-        position = min(left)
-        while position not in walked:  # each that is left needs another one that is left
-            walked[position] = None
-            position = next(need for need in self.needs[position] if need in left)
-        path = [*list(walked)[list(walked).index(position) :], position]
-        raise BadGraph(
-            "the needs go round in a circle, each needs the next: " + " -> ".join(self.ids[place] for place in path)
-        )
+        remaining = set(range(len(self.ids))).difference(order)
+        visited: dict[int, None] = {}
+        position = min(remaining)
+        while position not in visited:  # every remaining step depends on another remaining step
+            visited[position] = None
+            position = next(need for need in self.needs[position] if need in remaining)
+        path = [*list(visited)[list(visited).index(position) :], position]
+        raise BadGraph("dependency cycle (each step needs the next): " + " -> ".join(self.ids[index] for index in path))
 
 
 def _children_of(config: Mapping[str, Json], fail_fast: bool) -> Children:
-    """Reads the settings of a map step's children: max_parallel, fail_fast and the step that is mapped."""
+    """Read the child settings from a map step's max_parallel, fail_fast and step fields."""
     limit, template = config.get("max_parallel"), config.get("step")
     group = StepGroup(limit if isinstance(limit, int) else 0, fail_fast or config.get("fail_fast") is True)
     if not isinstance(template, Mapping):
@@ -193,9 +193,10 @@ def _children_of(config: Mapping[str, Json], fail_fast: bool) -> Children:
 
 
 class ExecutionSteps:
-    """The steps of one execution by position: those of the plan, and the children that map steps have made since.
+    """Lookup of IDs and specs by position, for plan steps and for the children that map steps have created.
 
-    Positions, ids (`resize[3]` for the fourth child of `resize`) and specs. Children cost no object each.
+    A child's ID includes its index, such as `resize[3]` for the fourth child of `resize`. No object is stored per
+    child.
     """
 
     def __init__(self, spec: WorkflowSpec, graph: StepGraph) -> None:
@@ -206,19 +207,19 @@ class ExecutionSteps:
         self._templates: dict[int, StepSpec] = {}
 
     def expand(self, parent: int, first: int, items: list[Json]) -> None:
-        """The map step at `parent` has children from position `first` on, one for each item."""
+        """Record that the map step at `parent` has one child per item, starting at position `first`."""
         self._firsts.append(first)
         self._maps.append((parent, items))
 
     def id(self, position: int) -> str:
-        """Its id. Raises IndexError."""
+        """Return the step's ID. Raise IndexError for an invalid position."""
         if position < len(self._plan):
             return self._plan[position].id
         parent, index = self.parent(position)
         return f"{self.id(parent)}[{index}]"
 
     def spec(self, position: int) -> StepSpec:
-        """The definition of a step. Raises IndexError."""
+        """Return the step's spec. Raise IndexError for an invalid position."""
         if position < len(self._plan):
             return self._plan[position]
         parent, _ = self.parent(position)
@@ -228,7 +229,7 @@ class ExecutionSteps:
         return replace(template, id=self.id(position))
 
     def position(self, step: str) -> int:
-        """The position of the step with that id. Raises KeyError."""
+        """Return the position of the step with this ID. Raise KeyError if there is none."""
         if not step.endswith("]"):
             return self._position[step]
         outer, _, index = step[:-1].rpartition("[")
@@ -239,23 +240,23 @@ class ExecutionSteps:
         raise KeyError(step)
 
     def item(self, position: int) -> tuple[Json, int | None]:
-        """The item of a child and its index; nothing for a step of the plan."""
+        """Return a map child's item and index, or (None, None) for a plan step."""
         if position < len(self._plan):
             return _NO_ITEM
         _, index = self.parent(position)
         return self._maps[bisect_right(self._firsts, position) - 1][1][index], index
 
     def root(self, position: int) -> int:
-        """The step of the plan that it belongs to."""
+        """Return the position of the plan step that a child descends from."""
         while position >= len(self._plan):
             position, _ = self.parent(position)
         return position
 
     def parent(self, position: int) -> tuple[int, int]:
-        """The map step of a child, and the index of the child in it."""
-        place = bisect_right(self._firsts, position) - 1
-        index = position - self._firsts[place]
-        parent, items = self._maps[place]
+        """Return the position of a child's map step and the child's index in it."""
+        map_index = bisect_right(self._firsts, position) - 1
+        index = position - self._firsts[map_index]
+        parent, items = self._maps[map_index]
         if index >= len(items):
             raise IndexError(position)
         return parent, index

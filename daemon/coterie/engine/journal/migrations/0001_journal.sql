@@ -1,17 +1,17 @@
--- The first schema of the journal: what an execution accepted, where each of its steps stands, and what befell it.
+-- Initial journal schema: executions, the states of their steps, and their notes.
 
--- Names the file as ours ('CotJ'), so that a database of another program is never touched.
+-- Identifies the file as a Coterie journal ('CotJ'), so that another program's database is never modified.
 PRAGMA application_id = 0x436f744a;
 
--- The documents of workflows, each once however often it is run.
+-- Workflow documents, each stored once however often it is run.
 CREATE TABLE plan (
     number   INTEGER PRIMARY KEY,
-    hash     TEXT NOT NULL UNIQUE,               -- plan_hash of model.py
+    hash     TEXT NOT NULL UNIQUE,               -- SHA-256 of the document, in hex
     document BLOB NOT NULL
 ) STRICT;
 
--- The small part of an execution, of which some is written again as it goes on. Times are Unix milliseconds.
--- Numbers are never used again: steps of a forgotten execution may outlive its row for a while (see remains).
+-- The small, partly mutable fields of an execution. Times are Unix milliseconds.
+-- Numbers are never reused, because the steps of a pruned execution may outlive its row (see remains).
 CREATE TABLE execution (
     number     INTEGER PRIMARY KEY AUTOINCREMENT,
     id         TEXT NOT NULL UNIQUE,
@@ -39,16 +39,16 @@ CREATE INDEX execution_unfinished ON execution (number) WHERE state IN ('pending
 CREATE INDEX execution_failed ON execution (number) WHERE state = 'failed';
 CREATE INDEX execution_ended ON execution (ended_ms) WHERE state IN ('completed', 'failed', 'cancelled');
 
--- The large part, written once.
+-- The large fields of an execution, written once.
 CREATE TABLE submission (
     execution INTEGER PRIMARY KEY,               -- execution.number
     inputs    TEXT NOT NULL,                     -- JSON
     code      TEXT NOT NULL                      -- JSON
 ) STRICT;
 
--- One integer names a step, so that rows are appended to and rewritten in place in one flat tree: with a compound key
--- the same writes take 1.2 times as long, and 3 to 4 times beside large results.
--- The result comes last, so that whatever it weighs the other columns are read without it.
+-- A single integer key lets rows be appended and updated in place in one B-tree. With a compound key,
+-- the same writes take 1.2 times as long, and 3 to 4 times as long when results are large.
+-- The result is the last column, so that the others can be read without loading it.
 CREATE TABLE step (
     key          INTEGER PRIMARY KEY,            -- execution.number << 32 | position
     execution    INTEGER GENERATED ALWAYS AS (key >> 32) VIRTUAL,
@@ -73,7 +73,7 @@ CREATE TABLE note (
     sequence  INTEGER NOT NULL,                  -- from 1 in each execution
     at_ms     INTEGER NOT NULL,
     kind      TEXT NOT NULL,
-    position  INTEGER,                           -- of the step; NULL where it is of the whole execution
+    position  INTEGER,                           -- step position; NULL for a note about the whole execution
     body      TEXT NOT NULL,                     -- JSON
     PRIMARY KEY (execution, sequence)
 ) STRICT, WITHOUT ROWID;
@@ -81,7 +81,7 @@ CREATE TABLE note (
 CREATE INDEX note_by_step ON note (execution, position);
 CREATE INDEX note_by_kind ON note (execution, kind);
 
--- Which executions need which blob; it may go when nobody is left.
+-- References from executions to result blobs. An unreferenced blob may be deleted.
 CREATE TABLE result_file (
     cid       TEXT NOT NULL,
     execution INTEGER NOT NULL,                  -- execution.number
@@ -91,7 +91,7 @@ CREATE TABLE result_file (
 
 CREATE INDEX result_file_by_execution ON result_file (execution);
 
--- Numbers of forgotten executions whose steps and notes are still being removed.
+-- Numbers of pruned executions whose steps and notes are still being deleted.
 CREATE TABLE remains (
     execution INTEGER PRIMARY KEY
 ) STRICT;
