@@ -1,1 +1,4 @@
-"""Performs executions: saves each decision of `machine` and `admission`, and only then acts on it. Decides nothing."""
+"""Runs executions. Each decision of `machine` and `admission` is committed to the journal before it takes effect.
+
+This package makes no scheduling decisions itself.
+"""

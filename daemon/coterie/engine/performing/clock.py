@@ -1,7 +1,7 @@
-"""The time of one execution, which nobody can set.
+"""A per-execution clock that is not affected by changes to the system time.
 
-People set clocks, and machines without one of their own learn the time after their start. No step may be late, and no
-wait take an hour more, because of that.
+The system time can jump: users adjust it, and machines without a real-time clock synchronize after boot. Such a jump
+must not time out a step or extend a wait.
 """
 
 import time
@@ -10,39 +10,39 @@ from typing import Final
 MS: Final = 1000
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""The clock of Linux that goes on while the machine sleeps."""
+"""The Linux monotonic clock that keeps counting while the machine is suspended."""
 
 
 def steady_ms() -> int:
-    """Milliseconds since some beginning; nobody sets this clock."""
+    """Return monotonic time in milliseconds, from an arbitrary origin."""
     return time.clock_gettime_ns(_CLOCK) // 1_000_000
 
 
 class ExecutionClock:
-    """Unix time as the execution began or was taken up, and from there on what has really passed.
+    """Unix time at which the execution started or resumed, plus the monotonic time elapsed since then.
 
-    So its times fit together, also where the wall clock tells others by now. `known_ms` is the last time that its
-    journal has: after a start with a clock that is behind, it goes on from there.
+    An execution's timestamps therefore stay consistent when the system time changes. `latest_ms` is the latest
+    timestamp in its journal. If the system time is earlier than that after a restart, the clock continues from there.
     """
 
     __slots__ = ("_zero_ms",)
 
-    def __init__(self, now_ms: int, known_ms: int) -> None:
-        self._zero_ms = max(now_ms, known_ms) - steady_ms()
+    def __init__(self, now_ms: int, latest_ms: int) -> None:
+        self._zero_ms = max(now_ms, latest_ms) - steady_ms()
 
     def now_ms(self) -> int:
-        """The time now."""
+        """Return the current time in Unix milliseconds."""
         return self._zero_ms + steady_ms()
 
     def to_steady_s(self, at_ms: int) -> float:
-        """A time of this clock in seconds of the steady one, which all executions of an engine share."""
+        """Convert a timestamp of this clock to monotonic seconds, which are comparable across executions."""
         return (at_ms - self._zero_ms) / MS
 
-    def from_steady_s(self, steady_s: float) -> int:
-        """The other way."""
-        return round(steady_s * MS) + self._zero_ms
+    def from_steady_s(self, monotonic_s: float) -> int:
+        """Convert monotonic seconds to a timestamp of this clock."""
+        return round(monotonic_s * MS) + self._zero_ms
 
 
 def last_ms(*times_ms: int | None) -> int:
-    """The last of some times, as far as there are any."""
+    """Return the latest of the timestamps that are not None, or 0 if there are none."""
     return max((at_ms for at_ms in times_ms if at_ms is not None), default=0)

@@ -1,4 +1,4 @@
-"""Changes an execution as the ends of attempts want it."""
+"""Applies the results of finished attempts to an execution."""
 
 from collections.abc import Iterable
 from typing import Final, assert_never
@@ -21,12 +21,14 @@ REASON_CHARS_MAX: Final = 2000
 
 
 class EndedAttempts:
-    """Hands the results of attempts to the machine, and into the rows of this turn.
+    """Passes attempt results to the state machine and builds the journal rows of the current iteration.
 
-    `ended` are the attempts that ended in this turn, with their JSON; `mapping` the map steps whose children run.
-
-    `reason` is the first failure that was not tolerated. `failures` counts failed attempts since a person last had the
-    step tried again. `landed_bytes` are the sizes of what the children of map steps have returned so far.
+    Attributes:
+        finished: Attempts that finished in this iteration, with their results as JSON.
+        expanded_maps: Map steps whose children are running.
+        failures: Number of failed attempts of each step since its last manual retry.
+        child_result_bytes: Total size of the results that the children of each map step have returned so far.
+        reason: The first failure that was not tolerated.
     """
 
     def __init__(self, core: Core, live: ExecutionState) -> None:
@@ -40,7 +42,7 @@ class EndedAttempts:
         self.reason = live.record.reason
 
     def row(self, position: int, now_ms: int) -> StepRow:
-        """The record of a step that changed in this turn."""
+        """Build the journal row of a step that changed in this iteration."""
         row = self._machine.row(position)
         running = self._live.running.get(position) or self.mapping.get(position)
         if position in self.ended:
@@ -54,15 +56,15 @@ class EndedAttempts:
         return row
 
     def _as_kept(self, row: StepRow) -> None:
-        """Restores the times of a step that changed without an attempt: undone, skipped or tried again by a person."""
-        kept = self._core.journal.row(self._live.record.id, row.position)
-        if kept is not None:
-            row.ready_ms, row.started_ms = kept.ready_ms, kept.started_ms
+        """Restore the timestamps of a step that changed without an attempt: compensation, manual skip or retry."""
+        stored_row = self._core.journal.row(self._live.record.id, row.position)
+        if stored_row is not None:
+            row.ready_ms, row.started_ms = stored_row.ready_ms, stored_row.started_ms
             if row.state in STEP_ENDED:
-                row.ended_ms = kept.ended_ms
+                row.ended_ms = stored_row.ended_ms
 
     def end(self, running: RunningStep, result: AttemptResult, now_ms: int) -> None:
-        """Tells the machine how an attempt ended."""
+        """Report the result of an attempt to the state machine."""
         position = running.position
         if running.request is not None:
             self._core.admission.release(running.request.ticket)
@@ -92,14 +94,14 @@ class EndedAttempts:
             self._landed(running.position, len(data), now_ms)
 
     def _landed(self, child: int, size: int, now_ms: int) -> None:
-        """Ends a map step as soon as its results together are too large, and not when all have been computed."""
+        """Fail a map step as soon as its combined results exceed the limit, without waiting for all children."""
         position, _ = self._live.steps.parent(child)
         self.landed_bytes[position] = self.landed_bytes.get(position, 0) + size
         if self._live.results.fits(self.landed_bytes[position]) or self._machine.state(position) != "running":
             return
         limit = self._core.settings.result_bytes_max
-        reason = f"its results together are more than {limit} bytes of JSON (result_bytes_max): write them to files"
-        self.fail(position, f"{reason} and return their names", now_ms)
+        reason = f"the combined results exceed {limit} bytes of JSON (result_bytes_max): write them to files"
+        self.fail(position, f"{reason} and return the file names", now_ms)
 
     def _failed(self, running: RunningStep, result: Failed, now_ms: int) -> None:
         failure, position = result.failure, running.position
@@ -121,7 +123,7 @@ class EndedAttempts:
             self.fail(position, failure.sentence, now_ms)
 
     def fail(self, position: int, reason: str, now_ms: int) -> None:
-        """A step fails for good, running or ready."""
+        """Fail a running or ready step permanently."""
         tolerated = self._live.steps.spec(position).tolerated
         if not tolerated and not self.reason:
             self.reason = f"{self._live.steps.id(position)}: {reason}"[:REASON_CHARS_MAX]
@@ -131,11 +133,11 @@ class EndedAttempts:
         self.mapping[running.position] = running
         first = self._machine.expanded(running.position, len(items), now_ms)
         self._live.steps.expand(running.position, first, items)
-        kept = self._live.results.document(items)
-        self._live.note("expanded", running.position, {"first": first, "items": kept}, now_ms)
+        stored_items = self._live.results.document(items)
+        self._live.note("expanded", running.position, {"first": first, "items": stored_items}, now_ms)
 
     def expand_again(self, position: int, first: int, items: list[Json], row: StepRow) -> None:
-        """A map step had its items when the engine died."""
+        """Restore a map step that was expanded before the engine stopped."""
         self._live.steps.expand(position, first, items)
         running = RunningStep(
             position, self._live.steps.spec(position), row.attempt, 0, row.ready_ms or 0, row.started_ms or 0
@@ -143,7 +145,7 @@ class EndedAttempts:
         self.mapping[position] = running
 
     def remember(self, notes: Iterable[KeptNote]) -> None:
-        """Counts attempts from before the engine died: for retries, and for limits on all tries of a step."""
+        """Restore failure counts and first start times from the journal, for retry limits and total timeouts."""
         for note in notes:
             if note.kind == "reset":
                 self.forgive(note.position)
@@ -154,27 +156,29 @@ class EndedAttempts:
                     self._live.first_ms.setdefault(note.position, int(note.body["started_ms"]))
 
     def forgive(self, position: int | None) -> None:
-        """A step, or all of them, is tried again by a person, with all its tries."""
-        for known in (self.failures, self._live.first_ms):
+        """Reset the retry count and total timeout of a step, or of all steps if `position` is None."""
+        for by_position in (self.failures, self._live.first_ms):
             if position is None:
-                known.clear()
+                by_position.clear()
             else:
-                known.pop(position, None)
+                by_position.pop(position, None)
 
     def gather(self, position: int, now_ms: int) -> None:
-        """All children of a map step have ended, and what they returned is committed."""
+        """Collect a map step's results once all of its children have finished and their results are committed."""
         self._live.results.end_sharing(position)
         if self._machine.state(position) != "running":
-            return  # it was stopped meanwhile
+            return  # it was stopped in the meantime
         running = self.mapping[position]
         first, count = self._machine.expansion(position)
         failed = [child for child in range(first, first + count) if not self._machine.succeeded(child)]
         if failed:
             self.ended[position] = (running, None)
-            named = ", ".join(self._live.steps.id(child) for child in failed[:5])
-            why = self._machine.row(failed[0]).reason
+            failed_ids = ", ".join(self._live.steps.id(child) for child in failed[:5])
+            reason = self._machine.row(failed[0]).reason
             self.fail(
-                position, f"{len(failed)} of {count} did not complete: {named}" + (f" ({why})" if why else ""), now_ms
+                position,
+                f"{len(failed)} of {count} items did not complete: {failed_ids}" + (f" ({reason})" if reason else ""),
+                now_ms,
             )
             return
         self._returned(running, Returned(self._live.results.gather(first, count)), now_ms)

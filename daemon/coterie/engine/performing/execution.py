@@ -1,8 +1,9 @@
-"""Performs one execution: what its `ExecutionMachine` decides is committed first and acted on then.
+"""The event loop of one execution. Decisions of its `ExecutionMachine` are committed before they take effect.
 
-One turn takes everything that happened since the last one (ends of attempts, commands, timers), lets the machine and
-the admission decide, writes all of it in one transaction, and only then starts, stops and tells. So an attempt's end
-and the starts that follow from it share one fsync, and so do all attempts that end in the same turn of the event loop.
+Each iteration takes all pending input (finished attempts, commands, timers), lets the state machine and admission
+control decide, and writes the outcome in one transaction. Only then does it start or stop steps and notify waiters. A
+finished attempt and the starts that it triggers therefore share one fsync, as do all attempts that finish in the same
+iteration of the event loop.
 """
 
 from collections.abc import Callable
@@ -35,23 +36,23 @@ from coterie.engine.performing.state import (
 from coterie_protocols.errors import UserError
 
 LOST_MAX: Final = 10
-"""The number of times that a step is started again after the engine died while it ran: it may be the cause."""
+"""Number of engine crashes during a step after which the step is not restarted, since it may be causing them."""
 
 
 def is_cancelled() -> bool:
-    """Is the task that asks cancelled?"""
+    """Return whether the current task has been cancelled."""
     return anyio.current_effective_deadline() == float("-inf")
 
 
 class AlreadyOver(UserError):
-    """The execution takes no more commands."""
+    """The execution has finished or was interrupted, and accepts no more commands."""
 
     code = "not-possible"
     exit_code = 2
 
 
 class LiveExecution(ExecutionState):
-    """One execution under way: it has to `begin`, and then `run`. Commands posted to it take part in its next turn."""
+    """An execution in progress. Call `start`, then `run`. Posted commands are applied in the next iteration."""
 
     def __init__(
         self,
@@ -61,11 +62,11 @@ class LiveExecution(ExecutionState):
         spec: WorkflowSpec,
         graph: StepGraph,
         machine: ExecutionMachine,
-        known_ms: int = 0,
+        latest_ms: int = 0,
         earlier: Results | None = None,
     ) -> None:
         results = Results(core.journal, record.id, core.keeping, core.settings.result_bytes_max, earlier)
-        clock = ExecutionClock(core.now_ms(), last_ms(record.created_ms, record.started_ms, record.ended_ms, known_ms))
+        clock = ExecutionClock(core.now_ms(), last_ms(record.created_ms, record.started_ms, record.ended_ms, latest_ms))
         super().__init__(record, spec, graph, machine, results, clock)
         self.core = core
         self.functions = core.functions_of(record.workflow)
@@ -78,9 +79,9 @@ class LiveExecution(ExecutionState):
         self._launches: list[RunningStep] = []
         self._stops: list[int] = []
         self._undoing: list[int] = []
-        self._waiting: set[anyio.Event] = set()  # who waits for a turn, which of them had theirs, and in this turn
-        self._done: set[anyio.Event] = set()
-        self._told: list[anyio.Event] = []
+        self._waiting: set[anyio.Event] = set()  # one event per caller that is waiting for its command
+        self._done: set[anyio.Event] = set()  # those whose command has been committed
+        self._told: list[anyio.Event] = []  # those to acknowledge after this iteration
         self._outcome: RunState | None = None
         self._is_new = self._over = False
         self._context = copy_context()
@@ -90,18 +91,18 @@ class LiveExecution(ExecutionState):
 
     @property
     def _runner(self) -> StepRunner:
-        assert self._given_runner is not None, "an execution that is only looked at runs nothing"
+        assert self._given_runner is not None, "a read-only execution cannot run steps"
         return self._given_runner
 
     @property
     def over(self) -> bool:
-        """Has it ended, though `run` may not have returned yet? It takes no more commands then."""
+        """Whether the execution has finished and accepts no more commands. `run` may not have returned yet."""
         return self._over
 
     def begin(self, prepare: "Callable[[LiveExecution, int], None] | None" = None, *, is_new: bool = False) -> None:
-        """Takes the first turn, which `run` acts on; `prepare` is a command to begin with.
+        """Commit the first iteration, whose effects `run` applies. `prepare` is an optional initial command.
 
-        An execution that `is_new` is not in the journal yet: the same commit puts it there. Raises DiskFailed.
+        If `is_new` is true, the same commit adds the execution to the journal. Raise DiskFailed if the commit fails.
         """
         self._is_new = is_new
         self.core.starters[self.record.id] = self._admitted
@@ -110,76 +111,78 @@ class LiveExecution(ExecutionState):
                 prepare(self, self.clock.now_ms())
             self.machine.begin(self.clock.now_ms())
             self._decide()
-        except BaseException:  # `run`, which leaves in the end, is not called then
+        except BaseException:  # `run`, which normally releases everything, will not be called
             self._leave()
             raise
 
     async def run(self) -> None:
-        """Performs what has begun to its end.
+        """Run the started execution to completion.
 
-        Cancelled, it stops its steps and leaves the rest to the next start. Raises DiskFailed.
+        If cancelled, stop the running steps and leave the execution to be resumed later. Raise DiskFailed if a commit
+        fails.
         """
         try:
             async with anyio.create_task_group() as self._tasks:
                 self._over = self._act()
                 while not self._over:
                     await self._wait()
-                    await anyio.lowlevel.checkpoint_if_cancelled()  # what steps make of that is not how they ended
+                    # Errors caused by cancellation must not be recorded as step results.
+                    await anyio.lowlevel.checkpoint_if_cancelled()
                     self._over = self._over or self._turn()
         finally:
             self._leave()
 
-    def post(self, act: Callable[[int], None]) -> None:
-        """Has `act(now_ms)` done in the next turn."""
-        self._inbox.append(act)
+    def post(self, command: Callable[[int], None]) -> None:
+        """Schedule `command(now_ms)` for the next iteration."""
+        self._inbox.append(command)
         self._woken.set()
 
-    async def perform(self, act: Callable[[int], None]) -> None:
-        """Performs `act`, and returns once what follows from it is durable. Raises the UserError that `act` raised."""
-        told = anyio.Event()
-        refused: list[UserError] = []
+    async def perform(self, command: Callable[[int], None]) -> None:
+        """Apply `command` and return once its consequences are durable. Re-raise any UserError that it raises."""
+        ack = anyio.Event()
+        errors: list[UserError] = []
 
-        def then(now_ms: int) -> None:
+        def apply(now_ms: int) -> None:
             try:
-                act(now_ms)
+                command(now_ms)
             except UserError as error:
-                refused.append(error)
-            self._told.append(told)
+                errors.append(error)
+            self._told.append(ack)
 
         if self.over:
-            raise AlreadyOver(f"{self.record.id} has {self.state}", "retry or rerun it")
-        self._waiting.add(told)
+            raise AlreadyOver(f"{self.record.id} has already finished ({self.state})", "retry or rerun it")
+        self._waiting.add(ack)
         try:
-            self.post(then)
-            await told.wait()
-            done = told in self._done
+            self.post(apply)
+            await ack.wait()
+            done = ack in self._done
         finally:
-            self._waiting.discard(told)
-            self._done.discard(told)
-        if refused:
-            raise refused[0]
+            self._waiting.discard(ack)
+            self._done.discard(ack)
+        if errors:
+            raise errors[0]
         if not done:
-            what = "was interrupted" if self._outcome is None else f"has {self._outcome}"
-            raise AlreadyOver(f"{self.record.id} {what}", "resume, retry or rerun it")
+            description = "was interrupted" if self._outcome is None else f"has {self._outcome}"
+            raise AlreadyOver(f"{self.record.id} {description}", "resume, retry or rerun it")
 
     def wake_waiting_steps(self) -> None:
-        """Has steps that wait for an answer or a signal look again."""
+        """Wake the steps that are waiting for input or a signal, so that they check the journal again."""
         self._message.set()
         self._message = anyio.Event()
 
     async def wait_for_message(self) -> None:
-        """Returns when there is an answer or a signal."""
+        """Wait until an answer or a signal arrives."""
         await self._message.wait()
 
     def cancel(self, reason: str, now_ms: int) -> None:
-        """Stops what runs and starts nothing more. Call within a turn."""
+        """Stop the running steps and start no new ones. Call within an iteration."""
         self.attempts.reason = reason
         self.machine.cancel(reason, now_ms)
 
     def try_again(self, position: int | None, now_ms: int) -> None:
-        """Has a failed step, or all of them, tried again, also when it had ended.
+        """Retry a failed step, or all failed steps if `position` is None, even if the execution has finished.
 
-        Call within a turn, or before the first. Raises UserError.
+        Call within an iteration or before the first one. Raise UserError if a retry is not possible.
         """
         self.machine.retry_by_hand(position, now_ms)
         self.note("reset", position, {}, now_ms)
@@ -187,21 +190,21 @@ class LiveExecution(ExecutionState):
         self.attempts.reason, self._outcome, self.committed_state = "", None, None
 
     def _admitted(self, request: StepRequest) -> None:
-        """Notes that there is room for one of its steps; the turn that follows starts it."""
+        """Schedule a step that was granted a slot to start in the next iteration."""
         self.post(partial(self._queue.admitted, request))
 
-    # --- one turn ---
+    # --- one iteration ---
 
     def _turn(self) -> bool:
         self._decide()
         return self._act()
 
     def _decide(self) -> None:
-        """Takes what happened, and writes what follows from it."""
+        """Process pending commands and timers, and commit the resulting changes."""
         now_ms = self.clock.now_ms()
         inbox, self._inbox = self._inbox, []
-        for act in inbox:
-            act(now_ms)
+        for command in inbox:
+            command(now_ms)
         self._deadlines.look(now_ms)
         self._settle(now_ms)
         self._queue.offer_more(now_ms)
@@ -221,7 +224,7 @@ class LiveExecution(ExecutionState):
         self._woken = anyio.Event()
 
     def _settle(self, now_ms: int) -> None:
-        """Takes what the machine asks for until it asks for nothing more."""
+        """Handle the state machine's effects until it produces no more."""
         while effects := self.machine.take_effects():
             for effect in effects:
                 match effect:
@@ -246,7 +249,10 @@ class LiveExecution(ExecutionState):
             return
         if self.machine.losses(position) >= LOST_MAX:
             self.attempts.fail(
-                position, f"the engine died {LOST_MAX} times while it ran: see what it does to the machine", now_ms
+                position,
+                f"the engine crashed {LOST_MAX} times while this step was running: check whether the step "
+                "causes the crashes",
+                now_ms,
             )
             return
         if self._runner.takes_no_room(step.type):
@@ -257,7 +263,7 @@ class LiveExecution(ExecutionState):
         self._queue.add(position, step, now_ms)
 
     def _wanted(self, position: int, step: StepSpec, now_ms: int) -> bool:
-        """Evaluates the step's own `if`."""
+        """Return whether the step's `if` is true. If not, skip the step, or fail it if evaluation raised an error."""
         try:
             if self._runner.condition(self, position, step.if_):
                 return True
@@ -268,7 +274,7 @@ class LiveExecution(ExecutionState):
         return False
 
     def _start(self, position: int, step: StepSpec, ready_ms: int, request: StepRequest | None, now_ms: int) -> None:
-        """Begins the next attempt of a step, in the room that `request` got for it."""
+        """Start the next attempt of a step, in the slot granted to `request`."""
         self.machine.started(position, now_ms)
         attempt = self.machine.attempts(position)
         running = RunningStep(position, step, attempt, self.attempts.failures.get(position, 0), ready_ms, now_ms)
@@ -280,7 +286,7 @@ class LiveExecution(ExecutionState):
         if self.started_ms is None:
             self.started_ms = now_ms
 
-    # --- writing, and acting on what was written ---
+    # --- committing changes and applying their effects ---
 
     def _commit(self, now_ms: int) -> None:
         rows = [self.attempts.row(position, now_ms) for position in self.machine.take_changed()]
@@ -288,7 +294,7 @@ class LiveExecution(ExecutionState):
         notes, self.notes = self.notes, []
         self.attempts.ended.clear()
         if self._is_new:
-            assert not notes, "notes tell of attempts and commands, and there were none"
+            assert not notes, "a new execution has no attempts or commands, so it cannot have notes"
             self.core.journal.create(changed(self.record, change), rows)
             self._is_new = False
         elif rows or notes or change is not None:
@@ -320,10 +326,10 @@ class LiveExecution(ExecutionState):
         return "pending" if self.started_ms is None else "running"
 
     def _act(self) -> bool:
-        """Starts, stops and tells what was written; has the execution ended?"""
+        """Start and stop steps and acknowledge commands, as committed. Return whether the execution has finished."""
         launches, self._launches = self._launches, []
         for running in launches:
-            # A turn may be taken by a step's own task: the next step must not see what that one did to its context.
+            # An iteration may run in a step's task. The next step must not inherit that step's context variables.
             running.task = self._context.run(self._tasks.start_soon, self._run_step, running)
         stops, self._stops = self._stops, []
         for position in stops:
@@ -331,11 +337,11 @@ class LiveExecution(ExecutionState):
             if step is not None and step.task is not None:
                 step.stopping = True
                 step.task.cancel()
-        undoing, self._undoing = self._undoing, []
-        for position in undoing:
+        compensations, self._undoing = self._undoing, []
+        for position in compensations:
             self._tasks.start_soon(self._undo, position)
-        told, self._told = self._told, []
-        for event in told:
+        acks, self._told = self._told, []
+        for event in acks:
             self._done.add(event)
             event.set()
         return self._outcome is not None and not self.running
@@ -344,12 +350,14 @@ class LiveExecution(ExecutionState):
         try:
             result = await self._runner.attempt(self, running)
         except BaseException:
-            # Only what was to be stopped has ended by this: else the execution is interrupted, and the attempt lost.
+            # Record the attempt as stopped only if a stop was requested. Otherwise the execution was interrupted, and
+            # the attempt is lost.
             if running.stopping:
                 self.post(partial(self.attempts.end, running, Stopped()))
             raise
-        # Others may end in this turn of the loop too. And a loop that closes cancels all of its tasks one by one: what
-        # looks like a failure then is none, and the execution's own task, cancelled as well, takes no further turn.
+        # Defer to the execution's task, because other attempts may finish in this event loop iteration too. Also, a
+        # closing event loop cancels its tasks one by one, which can look like a step failure. The execution's task is
+        # cancelled as well in that case, so it never records the failure.
         if len(self.running) > 1 or self._inbox or isinstance(result, Failed) or is_cancelled():
             self.post(partial(self.attempts.end, running, result))
             return
@@ -370,7 +378,7 @@ class LiveExecution(ExecutionState):
         self.machine.compensated(position, failure is None, "" if failure is None else failure.message, now_ms)
 
     def _leave(self) -> None:
-        """Gives back what its steps held of the engine, and tells those who wait that it is performed no more."""
+        """Release the slots held by this execution's steps and wake all waiters."""
         self.core.starters.pop(self.record.id, None)
         for running in self.running.values():
             if running.request is not None:
@@ -380,5 +388,5 @@ class LiveExecution(ExecutionState):
         self.core.admission.forget(self.record.id)
         self.core.admit()
         self.ended.set()
-        for told in (*self._told, *self._waiting):
-            told.set()
+        for waiter in (*self._told, *self._waiting):
+            waiter.set()

@@ -1,4 +1,4 @@
-"""Runs the steps of executions: gives each what its type needs, and tells what came of it."""
+"""Runs step attempts: provides executors with their services and reports each attempt's result."""
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
@@ -30,48 +30,50 @@ from coterie.engine.steps.factory import StepExecutorFactory
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 CONFIGS_MAX: Final = 1024
-BLOCKS: Final = "an async function that blocks holds up all steps, and cannot time out; write it without async"
+BLOCKS: Final = (
+    "an async function that blocks stalls all other steps and cannot time out; make it a regular (non-async) function"
+)
 _TEXT: Final = frozenset({str})
 
 
 def _ignored(_: str) -> None:
-    """Compensations and conditions have no heartbeat."""
+    """Discard a progress report. Compensations and conditions have no heartbeat."""
 
 
 class ExecutionHost:
-    """Runs the steps of executions: implements `StepRunner` for these, and `Services` for executors."""
+    """Implements `StepRunner` for executions and the services that step executors use."""
 
-    def __init__(self, core: Core, tasks: TaskGroup, submissions: Submissions, watch: LoopWatch) -> None:
+    def __init__(self, core: Core, tasks: TaskGroup, submissions: Submissions, watchdog: LoopWatch) -> None:
         self.core = core
-        self._watch = watch
+        self._watch = watchdog
         self.tasks = tasks
         self.submissions = submissions
         self._resources = Resources(tasks, core.settings)
         self._executors: dict[str, StepExecutor[Any]] = {}
         self._configs: dict[tuple[Any, ...], Any] = {}
 
-    # --- what executions ask for ---
+    # --- StepRunner ---
 
     def executor(self, type_: str) -> StepExecutor[Any]:
-        """The one executor of that type. Raises UnknownStepType."""
+        """Return the shared executor for a step type. Raise UnknownStepType if there is none."""
         executor = self._executors.get(type_)
         if executor is None:
             executor = self._executors[type_] = StepExecutorFactory.executor_class(type_)(self)
         return executor
 
     def takes_no_room(self, step_type: str) -> bool:
-        """Do steps of that type only wait?"""
+        """Return whether steps of this type only wait, and so need no slot."""
         return self.executor(step_type).waits
 
     async def attempt(self, live: ExecutionState, running: RunningStep) -> AttemptResult:
-        """Runs one attempt; what it raises is classified, and tried again where the step's retries say so."""
+        """Run one attempt. If it raises, classify the error and schedule a retry if the step's policy allows one."""
         limit = TimeLimits(live, running)
-        told = limit.told if limit.any else running.told
-        context = self._context(live, running.position, running.spec, running.attempt, running.retries, told)
+        heartbeat = limit.told if limit.any else running.told
+        context = self._context(live, running.position, running.spec, running.attempt, running.retries, heartbeat)
         CONTEXT.set(context)
         try:
             value = await self._execute(live, running, context, limit)
-        except Exception as error:  # noqa: BLE001 - a step may raise anything; the classifier says what it means
+        except Exception as error:  # noqa: BLE001 - a step may raise anything; the classifier interprets it
             return self._failed(live, running, error)
         finally:
             self.core.output.ended(live.record, running.spec.id, running.attempt)
@@ -80,29 +82,29 @@ class ExecutionHost:
         return Expanded(value.items) if isinstance(value, Expand) else Returned(value)
 
     async def compensate(self, live: ExecutionState, position: int) -> Failure | None:
-        """Undoes a completed step, with the retries of its compensation; returns how that failed."""
+        """Run a completed step's compensation, with retries. Return the failure, or None on success."""
         step = live.steps.spec(position)
-        undo = step.compensate
-        assert undo is not None
+        compensation = step.compensate
+        assert compensation is not None
         failures = 0
         while True:
-            context = self._context(live, position, undo, failures + 1, failures)
+            context = self._context(live, position, compensation, failures + 1, failures)
             CONTEXT.set(context)
             results = {**self._results(live, position), step.id: live.results.get(position)}
             try:
-                with anyio.fail_after(undo.timeout_s):
-                    await self._call(live, undo, context, results, failures + 1)
+                with anyio.fail_after(compensation.timeout_s):
+                    await self._call(live, compensation, context, results, failures + 1)
                 return None
-            except Exception as error:  # noqa: BLE001 - as above
+            except Exception as error:  # noqa: BLE001 - a compensation may raise anything
                 failure = self.core.classify(error)
             failures += 1
-            delay_s = undo.retry.decide(failure, failures, 0.0, undo.total_timeout_s, self.core.chance)
+            delay_s = compensation.retry.decide(failure, failures, 0.0, compensation.total_timeout_s, self.core.chance)
             if delay_s is None:
                 return failure
             await anyio.sleep(delay_s)
 
     def condition(self, live: ExecutionState, position: int, source: str) -> bool:
-        """Evaluates a step's `if`. Raises StepFailed."""
+        """Evaluate a step's `if`. Raise StepFailed if the expression is invalid."""
         step = live.steps.spec(position)
         context = self._context(live, position, step, 0, 0)
         try:
@@ -113,7 +115,7 @@ class ExecutionHost:
             raise StepFailed(str(error), "configuration") from None
 
     def outputs(self, live: ExecutionState) -> dict[str, Json]:
-        """The outputs of an execution that has ended: of its `output` steps, and those that the workflow names."""
+        """Return the outputs of a finished execution: those of its `output` steps and those the workflow declares."""
         outputs: dict[str, Json] = {}
         for position, step in enumerate(live.spec.steps):
             if step.type == "output" and live.machine.state(position) == "completed":
@@ -121,19 +123,19 @@ class ExecutionHost:
         if live.spec.outputs:
             step = StepSpec(id="outputs", type="output", needs=tuple(live.graph.ids))
             context = self._context(live, None, step, 0, 0)
-            known = templates.contexts(context, {})
+            contexts = templates.contexts(context, {})
             for name, source in live.spec.outputs.items():
                 try:
-                    outputs[name] = templates.evaluate(source, known)
+                    outputs[name] = templates.evaluate(source, contexts)
                 except ExpressionError:
-                    outputs[name] = None  # of a run that failed before there was anything to tell
+                    outputs[name] = None  # the run failed before this output was available
         return outputs
 
     # --- Services ---
 
     def function(self, name: str) -> Callable[..., Any] | None:
-        """The function registered under that name."""
-        context = CONTEXT.get(None)  # executors may ask outside of an attempt too
+        """Return the function registered under `name`, or None."""
+        context = CONTEXT.get(None)  # executors may also call this outside of an attempt
         live = None if context is None else self.submissions.live.get(context.execution_id)
         try:
             return (self.core.functions if live is None else live.functions)[name]
@@ -141,9 +143,9 @@ class ExecutionHost:
             return None
 
     async def run_function(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Calls it: async in this loop, sync in a bounded thread pool, with the execution context set.
+        """Call a function with the execution context set: async ones in this loop, others in a bounded thread pool.
 
-        A thread cannot be stopped: where its step is cancelled it runs on, and what it returns is dropped.
+        A thread cannot be stopped. If its step is cancelled, it keeps running and its result is discarded.
         """
         if iscoroutinefunction(function):
             value = without_iterators(await function(*args, **kwargs))
@@ -155,27 +157,27 @@ class ExecutionHost:
 
     @property
     def resources(self) -> Resources:
-        """The resources that executors share."""
+        """The resources shared by all executors."""
         return self._resources
 
     async def ask(self, call: StepCall[Any], form: Mapping[str, Json], deadline_s: float | None) -> Json:
-        """Keeps the question and waits for its answer. Raises TimeoutError."""
+        """Record an input request and wait for the answer. Raise TimeoutError at the deadline."""
         return await answer_to(self._live(call), call.step.id, form, deadline_s)
 
     async def wait_signal(self, call: StepCall[Any], name: str) -> Json:
-        """The data of the next signal of that name that no step has had yet."""
+        """Wait for the next signal named `name` that no other step has received, and return its data."""
         return await next_signal(self._live(call), call.step.id, name)
 
     async def wait_until(self, call: StepCall[Any], seconds: float) -> None:
-        """Returns that long after the step first waited."""
+        """Wait until `seconds` have passed since the step first started waiting."""
         await wait_out(self._live(call), call.step.id, seconds)
 
     async def wait_execution(self, id_: str) -> Mapping[str, Json]:
-        """Waits for the end of another execution."""
+        """Wait for another execution to finish."""
         return await self.submissions.wait(id_)
 
     async def run_workflow(self, call: StepCall[Any], workflow: Json, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
-        """Runs a workflow as an execution of its own."""
+        """Run a workflow as a child execution."""
         return await self.submissions.run_below(self._live(call), call.idempotency_key, workflow, inputs, self)
 
     # --- one attempt ---
@@ -191,7 +193,7 @@ class ExecutionHost:
             with anyio.CancelScope(deadline=limit.deadline) as scope:
                 limit.scope = scope
                 value = await call
-                if anyio.current_time() > limit.deadline:  # nothing could end it in time
+                if anyio.current_time() > limit.deadline:  # the step blocked, so it could not be cancelled in time
                     log.warning("%s %s: %s", running.spec.id, limit.sentence(), BLOCKS)
                 return value
             raise StepFailed(limit.sentence(), "timeout")
@@ -224,28 +226,28 @@ class ExecutionHost:
         except Overdue as error:
             raise StepFailed(str(error), "timeout", detail="") from None
         except BaseException as error:
-            # Who is cancelled may fail while it cleans up. Under trio both come out together, and what is left when the
-            # cancellation has done its work would end the execution.
-            passing = _passing_part(error)
-            if passing is not None:
-                raise passing from None
+            # A cancelled step may fail during cleanup. Trio raises both exceptions as a group, and the error that
+            # remains after the cancellation is handled would abort the execution.
+            interruption = _passing_part(error)
+            if interruption is not None:
+                raise interruption from None
             raise as_exception(error) from error
 
     def _config(self, step: StepSpec, context: ExecutionContext, results: Mapping[str, Json]) -> Any:
-        """The step's checked configuration. Many steps have the same, without templates: it is made once for them."""
+        """Return the step's validated configuration. Configurations without templates are cached across steps."""
         key = (step.type, *step.config.items()) if {*map(type, step.config.values())} <= _TEXT else None
-        known = None if key is None else self._configs.get(key)
-        if known is None:
-            known = StepExecutorFactory.prepare(
+        config = None if key is None else self._configs.get(key)
+        if config is None:
+            config = StepExecutorFactory.prepare(
                 step, lambda: templates.contexts(context, results, as_values=step.type == "map")
             )
             if key is not None and templates.is_fixed(step.config) and len(self._configs) < CONFIGS_MAX:
-                self._configs[key] = known
-        return known
+                self._configs[key] = config
+        return config
 
     def _failed(self, live: ExecutionState, running: RunningStep, error: Exception) -> AttemptResult:
         failure = self.core.classify(error)
-        if failure.type_name != ExitFailed.__name__:  # what a program wrote is in the log already
+        if failure.type_name != ExitFailed.__name__:  # the program's output is already in the log
             for line in failure.detail.splitlines():
                 self.core.output.line(live.record, running.spec.id, running.attempt, line)
         now_ms = live.clock.now_ms()
@@ -258,7 +260,7 @@ class ExecutionHost:
         return Failed(failure, None, step.retry.why_no_retry(failure, running.retries + 1) if retries else "")
 
     def _results(self, live: ExecutionState, position: int) -> Mapping[str, Json]:
-        """The results of a step's completed needs."""
+        """Return the results of a step's completed dependencies."""
         root = live.steps.root(position)
         ids, state = live.graph.ids, live.machine.state
         positions = {ids[need]: need for need in live.graph.needs[root] if state(need) == "completed"}
@@ -305,7 +307,7 @@ class ExecutionHost:
 
 
 def _passing_part(error: BaseException) -> BaseException | None:
-    """The part of an error that is not the step's own: the end of the program, or that somebody stopped the step."""
+    """Return the part of an error that signals program exit or cancellation rather than a step failure."""
     kinds: tuple[type[BaseException], ...] = (KeyboardInterrupt, GeneratorExit)
     if is_cancelled():
         kinds = (*kinds, anyio.get_cancelled_exc_class())
@@ -315,11 +317,11 @@ def _passing_part(error: BaseException) -> BaseException | None:
 
 
 def _seen(results: Mapping[str, Any]) -> dict[str, Any]:
-    """The results for steps that are no Python functions: as JSON, where there is any."""
-    seen: dict[str, Any] = {}
+    """Convert results to JSON where possible, for steps that are not Python functions."""
+    converted: dict[str, Any] = {}
     for step, value in results.items():
         try:
-            seen[step] = as_json(value)
+            converted[step] = as_json(value)
         except ConfigurationFailure:
-            seen[step] = value  # the step says so if it uses this one
-    return seen
+            converted[step] = value  # the step reports an error if it uses this result
+    return converted

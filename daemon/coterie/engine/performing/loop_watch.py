@@ -1,9 +1,9 @@
-"""Ends async steps that block their event loop past their time, and tells of those that block it for long.
+"""A watchdog that warns about async steps that block the event loop, and interrupts them when they time out.
 
-The loop cannot do that, since it waits for them. So a thread asks each loop for an answer, and where none comes, looks
-at what runs there. A step that is overdue gets a signal whose handler raises `Overdue` in it, as Ctrl+C raises
-KeyboardInterrupt. Python's main thread alone hears signals, and only between two instructions: a step in another
-thread, or in a C function that does not return, is told of and goes on.
+A blocked loop cannot do this itself. A background thread therefore pings each loop and, if there is no reply, checks
+which step is running. A step that has timed out is sent a signal whose handler raises `BlockingTimeout`, just as Ctrl+C
+raises KeyboardInterrupt. Python handles signals only in the main thread and only between bytecode instructions. A step
+in another thread, or in a C function that does not return, is reported but keeps running.
 """
 
 import os
@@ -27,25 +27,28 @@ from coterie.engine.performing.time_limits import TimeLimits
 
 LOOK_S: Final = 0.5
 PATIENCE_LOOKS: Final = 4
-"""The looks without an answer that are worth a warning."""
+"""Number of consecutive polls without a reply after which a warning is logged."""
 GRACE_LOOKS: Final = 10
-"""The looks that a step has for cleaning up, before it is interrupted again."""
+"""Number of polls that an interrupted step gets for cleanup before it is interrupted again."""
 
 SIGNAL: Final = signal.SIGURG
-"""One that does nothing where nobody handles it, and that hardly any program handles."""
+"""A signal that is ignored by default and that few programs handle."""
 
 _SPARED: Final = frozenset({"anyio", "asyncio", "trio", "bdb", "pydevd"})
-"""Packages whose functions are not interrupted: a loop would be left in the middle of something, a person too."""
+"""Packages that are never interrupted, because that would corrupt an event loop or disrupt a debugging session."""
 
 Call = Coroutine[Any, Any, Any]
 
 
 class Overdue(BaseException):
-    """A step blocks though its time is over. No Exception: a step that tries again after errors must end, too."""
+    """Raised in a step that blocks past its timeout.
+
+    It is not an `Exception`, so that it also ends a step that catches errors and retries.
+    """
 
 
 class LoopWatch:
-    """Watches the event loop in which it was made, while steps are under way there."""
+    """Monitors the event loop in which it was created while steps are running in that loop."""
 
     def __init__(self) -> None:
         self._calls: dict[Call, tuple[RunningStep, TimeLimits]] = {}
@@ -63,22 +66,21 @@ class LoopWatch:
         self._looks_overdue = 0
 
     def begin(self, call: Call, running: RunningStep, limit: TimeLimits) -> None:
-        """An attempt begins, in the loop; `call` is what carries it out."""
+        """Register an attempt and the coroutine that runs it. Call from the event loop."""
         self._calls[call] = running, limit
         if not _HERE.busy.is_set():
             _HERE.busy.set()
 
     def end(self, call: Call) -> None:
-        """Notes that a call has ended."""
         del self._calls[call]
 
     @property
     def is_idle(self) -> bool:
-        """Is no step under way?"""
+        """Whether no step is running."""
         return not self._calls
 
     def look(self) -> None:
-        """Looks whether the loop has answered, and asks it anew; in the thread that watches."""
+        """Check whether the loop has replied, and ping it again. Call from the watchdog thread."""
         blocking = None if self._answered.is_set() else self._blocking()
         if blocking is None:
             self._blocked_by = None
@@ -89,8 +91,10 @@ class LoopWatch:
             self._blocked_by, self._looks, self._looks_overdue = running, 0, 0
         self._looks += 1
         if self._looks == PATIENCE_LOOKS:
-            place = _place(sys._current_frames().get(self._thread))
-            log.warning("%s blocks all other steps%s; write it without async", running.spec.id, place)
+            location = _place(sys._current_frames().get(self._thread))
+            log.warning(
+                "%s is blocking all other steps%s; make it a regular (non-async) function", running.spec.id, location
+            )
         if self._hears_signals and self._is_over(limit):
             if self._looks_overdue % GRACE_LOOKS == 0:
                 signal.pthread_kill(self._thread, SIGNAL)
@@ -99,23 +103,24 @@ class LoopWatch:
     def _ask_again(self) -> None:
         if self._calls and self._answered.is_set():
             self._answered.clear()
-            with suppress(RuntimeError):  # the loop has just ended
+            with suppress(RuntimeError):  # the loop has just closed
                 self._ask(self._answered.set)
 
     def interrupt(self, frame: FrameType | None) -> None:
-        """Raises Overdue in a step that blocks this thread and whose time is over, but not in the loop's own code."""
+        """Raise BlockingTimeout in a timed-out step that blocks this thread, unless `frame` is event loop code."""
         blocking = self._blocking() if self.runs_step(frame) else None
         if blocking is not None and self._is_over(blocking[1]):
             raise Overdue(
-                f"{blocking[1].sentence()}, and blocked all other steps{_place(frame)}; write it without async"
+                f"{blocking[1].sentence()} and blocked all other steps{_place(frame)}; make it a regular "
+                "(non-async) function"
             )
 
     def runs_step(self, frame: FrameType | None) -> bool:
-        """Is this frame of this thread the code of one of its steps?"""
+        """Return whether `frame`, in the current thread, is running the code of one of this loop's steps."""
         return self._thread == threading.get_ident() and may_end(frame) and self._blocking() is not None
 
     def _blocking(self) -> tuple[RunningStep, TimeLimits] | None:
-        """The step whose code runs now."""
+        """Return the step whose coroutine is currently executing, if any."""
         return next(
             (step for call, step in self._calls.copy().items() if getcoroutinestate(call) == CORO_RUNNING), None
         )
@@ -125,7 +130,7 @@ class LoopWatch:
 
 
 class _Watched:
-    """The event loops that are watched in this process; a fork begins with none. `busy` is set while steps run."""
+    """The watchdogs of this process. It is emptied after a fork. `busy` is set while steps are running."""
 
     def __init__(self) -> None:
         self.loops: list[LoopWatch] = []
@@ -138,19 +143,19 @@ os.register_at_fork(after_in_child=partial(_Watched.__init__, _HERE))
 
 @contextmanager
 def watched_loop() -> Generator[LoopWatch]:
-    """Has this event loop watched."""
-    watch = LoopWatch()
-    _HERE.loops.append(watch)
+    """Monitor the current event loop for the duration of the context."""
+    watchdog = LoopWatch()
+    _HERE.loops.append(watchdog)
     _start_thread(os.getpid())
     try:
-        yield watch
+        yield watchdog
     finally:
-        _HERE.loops.remove(watch)
+        _HERE.loops.remove(watchdog)
 
 
 @lru_cache(maxsize=1)
 def _start_thread(_: int) -> None:
-    """Starts the one thread of a process; a fork has none."""
+    """Start the watchdog thread once per process ID. A forked child does not inherit the thread."""
     threading.Thread(target=_look_at_all, name="coterie loop watch", daemon=True).start()
 
 
@@ -158,39 +163,39 @@ def _look_at_all() -> None:
     while True:
         _HERE.busy.wait()
         time.sleep(LOOK_S)
-        for watch in _HERE.loops.copy():
-            watch.look()
+        for watchdog in _HERE.loops.copy():
+            watchdog.look()
         if _are_idle():
             _HERE.busy.clear()
-            if not _are_idle():  # a step began in between
+            if not _are_idle():  # a step started in the meantime
                 _HERE.busy.set()
 
 
 def _are_idle() -> bool:
-    return all(watch.is_idle for watch in _HERE.loops.copy())
+    return all(watchdog.is_idle for watchdog in _HERE.loops.copy())
 
 
 def _interrupt(_: int, frame: FrameType | None) -> None:
-    for watch in _HERE.loops.copy():
-        watch.interrupt(frame)
+    for watchdog in _HERE.loops.copy():
+        watchdog.interrupt(frame)
 
 
 @contextmanager
 def steps_hear_ctrl_c() -> Generator[None]:
-    """Has Ctrl+C cancel an async step whose code runs, at once; for an event loop of our own.
+    """Make Ctrl+C immediately cancel the async step that is executing. Use only in an event loop that we own.
 
-    asyncio only cancels its main task, which does nothing for as long as a step blocks the loop.
+    asyncio only cancels its main task, which has no effect while a step is blocking the loop.
     """
-    asyncios: Any = signal.getsignal(signal.SIGINT)
-    is_asyncios = isinstance(asyncios, partial) and asyncios.func.__module__ == "asyncio.runners"
-    if not is_asyncios or threading.current_thread() is not threading.main_thread():
+    previous_handler: Any = signal.getsignal(signal.SIGINT)
+    is_asyncio_handler = isinstance(previous_handler, partial) and previous_handler.func.__module__ == "asyncio.runners"
+    if not is_asyncio_handler or threading.current_thread() is not threading.main_thread():
         yield
         return
 
-    def interrupt(number: int, frame: FrameType | None) -> None:
-        asyncios(number, frame)
-        if any(watch.runs_step(frame) for watch in _HERE.loops.copy()):
-            scope.cancel()  # so that what the step makes of it does not count as its end
+    def interrupt(signum: int, frame: FrameType | None) -> None:
+        previous_handler(signum, frame)
+        if any(watchdog.runs_step(frame) for watchdog in _HERE.loops.copy()):
+            scope.cancel()  # so that the step's reaction is not recorded as its result
             raise anyio.get_cancelled_exc_class()
 
     scope = anyio.CancelScope()
@@ -202,11 +207,11 @@ def steps_hear_ctrl_c() -> Generator[None]:
             raise KeyboardInterrupt
     finally:
         if signal.getsignal(signal.SIGINT) is interrupt:
-            signal.signal(signal.SIGINT, asyncios)
+            signal.signal(signal.SIGINT, previous_handler)
 
 
 def _hears_signals() -> bool:
-    """Can steps in this thread be interrupted? Sees to it, unless the program uses the signal for something else."""
+    """Install the signal handler unless the program has its own. Return whether steps can be interrupted."""
     if threading.current_thread() is not threading.main_thread():
         return False
     if signal.getsignal(SIGNAL) is signal.SIG_DFL:
@@ -215,16 +220,16 @@ def _hears_signals() -> bool:
 
 
 def _users_frames(frame: FrameType | None) -> list[FrameType]:
-    """The innermost frames, up to where the engine called a step."""
-    found: list[FrameType] = []
+    """Return the innermost frames, up to the engine's call to the step."""
+    frames: list[FrameType] = []
     while frame is not None and _package(frame) != "coterie":
-        found.append(frame)
+        frames.append(frame)
         frame = frame.f_back
-    return found
+    return frames
 
 
 def may_end(frame: FrameType | None) -> bool:
-    """Is this a step's own code, and nobody debugs it?"""
+    """Return whether `frame` is a step's own code and is not being debugged."""
     frames = _users_frames(frame)
     return bool(frames) and _SPARED.isdisjoint(map(_package, frames))
 
@@ -234,6 +239,6 @@ def _package(frame: FrameType) -> str:
 
 
 def _place(frame: FrameType | None) -> str:
-    """The place of the step's function, for messages."""
+    """Format the file and line of the step's function for use in a message."""
     frames = _users_frames(frame)
     return f" in {os.path.basename(frames[-1].f_code.co_filename)}:{frames[-1].f_lineno}" if frames else ""

@@ -1,4 +1,4 @@
-"""Plans workflows for their executions, and keeps the plans that were used last."""
+"""Plans workflows for execution and caches the most recent plans."""
 
 import json
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ PLANS_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A workflow that was found good, with what each of its executions needs again."""
+    """A validated workflow, with the derived data that each of its executions needs."""
 
     spec: WorkflowSpec
     document: bytes
@@ -31,37 +31,37 @@ class Planned:
 
 
 class Plans:
-    """The plans of one engine."""
+    """The cached plans of one engine."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self._plans = BoundedCache[str, Planned](PLANS_MAX, lru=False)
-        self._names = BoundedCache[bytes, str](PLANS_MAX, lru=False)  # of their plans, by the digests of documents
+        self._names = BoundedCache[bytes, str](PLANS_MAX, lru=False)  # by document digest
 
     def of_document(self, document: Json) -> Planned:
-        """The checked plan of a document; the same one again is only looked up. Raises InvalidWorkflow."""
+        """Validate and plan a document, or return its cached plan. Raise InvalidWorkflow if it is invalid."""
         digest = sha256(to_json(document, inf_nan_mode="constants")).digest()
-        known = self._plans.get(self._names.get(digest, ""))
-        if known is None:
-            known = self.make(spec_from_json(document))
-            self._names.put(digest, known.hash)
-        return known
+        cached = self._plans.get(self._names.get(digest, ""))
+        if cached is None:
+            cached = self.make(spec_from_json(document))
+            self._names.put(digest, cached.hash)
+        return cached
 
     def make(self, spec: WorkflowSpec) -> Planned:
-        """The checked plan of a workflow. Raises InvalidWorkflow with all problems."""
+        """Validate and plan a workflow. Raise InvalidWorkflow, listing all problems, if it is invalid."""
         document = spec_to_bytes(spec)
-        name = sha256(document).hexdigest()
-        known = self._plans.get(name)
-        if known is not None:
-            return known
+        plan_hash = sha256(document).hexdigest()
+        cached = self._plans.get(plan_hash)
+        if cached is not None:
+            return cached
         checked_plan(spec, document)
-        return self._keep(Planned(spec, document, name, StepGraph.of_spec(spec)))
+        return self._keep(Planned(spec, document, plan_hash, StepGraph.of_spec(spec)))
 
     def of(self, record: ExecutionRecord) -> Planned:
-        """The plan that an execution began with, whatever has become of its workflow since."""
-        known = self._plans.get(record.plan_hash)
-        if known is not None:
-            return known
+        """Return the plan that an execution started with, even if its workflow has changed since."""
+        cached = self._plans.get(record.plan_hash)
+        if cached is not None:
+            return cached
         document = record.document or self._journal.execution(record.id).document
         spec = spec_from_json(json.loads(document))
         return self._keep(Planned(spec, document, record.plan_hash, StepGraph.of_spec(spec)))
@@ -71,9 +71,9 @@ class Plans:
 
 
 def checked_plan(spec: WorkflowSpec, document: bytes | None = None) -> ExecutionPlan:
-    """The plan of a workflow whose every step could be carried out; `document` is its own, if it is at hand.
+    """Plan a workflow and validate all of its steps. `document` is the serialized `spec`, if already available.
 
-    Raises InvalidWorkflow with all problems.
+    Raise InvalidWorkflow, listing all problems, if the workflow is invalid.
     """
     problems = reference_problems(spec) if may_name_steps(document or spec_to_bytes(spec)) else []
     try:

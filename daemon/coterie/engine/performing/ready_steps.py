@@ -1,4 +1,4 @@
-"""The steps of one execution that wait: for room in the engine, and until a time."""
+"""The steps of one execution that are waiting for a slot, and the execution's deadlines."""
 
 from collections import deque
 from collections.abc import Callable
@@ -13,20 +13,23 @@ from coterie.engine.performing.state import Core, ExecutionState
 from coterie_protocols.errors import UserError
 
 OFFERED_MAX: Final = 1000
-"""The number of ready steps of one execution that are offered at a time: a place there takes 340 bytes, one here 44."""
+"""Maximum number of one execution's ready steps in the admission queue.
+
+An entry takes 340 bytes there, but only 44 bytes in the local backlog.
+"""
 
 POSITION_BITS: Final = 32
 Start = Callable[[int, StepSpec, int, StepRequest | None, int], None]
-"""Starts the step at a position: its definition, when it was ready, the room that it got, and the time."""
+"""Callback that starts a step. Arguments: position, spec, time it became ready, granted request, current time."""
 
 Cancel = Callable[[str, int], None]
-"""Cancels the execution: the reason, and the time."""
+"""Callback that cancels the execution. Arguments: reason, current time."""
 
 
 class ReadySteps:
-    """The steps that wait for room in the engine: offers them to the admission, and starts those that it lets in.
+    """Submits ready steps to admission control and starts those that are granted a slot.
 
-    Call all of it within a turn.
+    All methods must be called within an iteration of the execution.
     """
 
     def __init__(self, core: Core, live: ExecutionState, attempts: EndedAttempts, start: Start) -> None:
@@ -38,23 +41,26 @@ class ReadySteps:
         self._later: deque[int] = deque()
 
     def add(self, position: int, step: StepSpec, now_ms: int) -> None:
-        """A step is ready, and waits for room from now on."""
+        """Queue a ready step for a slot."""
         if self._offered < OFFERED_MAX or step.key or step.resources or step.priority != PRIORITY_NORMAL:
             self._offer(position, step, now_ms, now_ms)
         else:
             self._later.append(now_ms << POSITION_BITS | position)
 
     def offer_more(self, now_ms: int) -> None:
-        """Offers more steps as room is made. Those that wait here are all alike, so none overtakes another by this."""
+        """Move steps from the backlog to the admission queue as space frees up.
+
+        Backlog steps have normal priority and no key or resources, so the delay does not change their order.
+        """
         live = self._live
         while self._later and self._offered < OFFERED_MAX:
-            later = self._later.popleft()
-            position = later & (1 << POSITION_BITS) - 1
+            entry = self._later.popleft()
+            position = entry & (1 << POSITION_BITS) - 1
             if live.machine.state(position) == "ready" and not self._core.admission.waits((live.record.id, position)):
-                self._offer(position, live.steps.spec(position), later >> POSITION_BITS, now_ms)
+                self._offer(position, live.steps.spec(position), entry >> POSITION_BITS, now_ms)
 
     def admit(self, now_ms: int) -> None:
-        """Starts what there is room for; others learn of theirs."""
+        """Start this execution's admitted steps, and forward the other admitted requests to their executions."""
         live = self._live
         for request in self._core.admission.admit(live.clock.to_steady_s(now_ms)):
             if request.execution == live.record.id:
@@ -63,17 +69,17 @@ class ReadySteps:
                 self._core.pass_on(request)
 
     def admitted(self, request: StepRequest, now_ms: int) -> None:
-        """Starts a step for which there is room now."""
+        """Start a step that was granted a slot."""
         live = self._live
         self._offered -= 1
         position = request.ticket[1]
         if live.machine.state(position) != "ready" or position in live.running:
-            self._core.admission.release(request.ticket)  # withdrawn meanwhile
+            self._core.admission.release(request.ticket)  # withdrawn in the meantime
             return
         self._start(position, live.steps.spec(position), live.clock.from_steady_s(request.since_s), request, now_ms)
 
     def withdraw(self, position: int) -> None:
-        """A step waits no more."""
+        """Remove a step from the admission queue."""
         if self._core.admission.withdraw((self._live.record.id, position)):
             self._offered -= 1
 
@@ -96,42 +102,41 @@ class ReadySteps:
 
 
 class Deadlines:
-    """The times at which something happens to an execution by itself: another try, the end of a wait for room, its own.
-
-    In Unix milliseconds.
-    """
+    """The timers of an execution: retries, queue timeouts and the workflow timeout. Times are Unix milliseconds."""
 
     def __init__(self, live: ExecutionState, attempts: EndedAttempts, ready: ReadySteps, cancel: Cancel) -> None:
         self._live = live
         self._attempts = attempts
         self._ready = ready
         self._cancel = cancel
-        self._queued: list[tuple[int, int]] = []  # a heap of (when the wait is over, position)
+        self._queued: list[tuple[int, int]] = []  # a heap of (deadline, position)
 
     def queued(self, position: int, timeout_s: float, now_ms: int) -> None:
-        """A step waits for room, for so long at most."""
+        """Limit how long a step may wait for a slot."""
         heappush(self._queued, (now_ms + int(timeout_s * MS), position))
 
     def next_ms(self) -> int | None:
-        """The time of the next deadline; None if there is none."""
-        dues = [due for due in (self._live.machine.next_due_ms(), self._run_ms()) if due is not None]
+        """Return the next deadline, or None if there is none."""
+        deadlines = [
+            deadline for deadline in (self._live.machine.next_due_ms(), self._run_ms()) if deadline is not None
+        ]
         if self._queued:
-            dues.append(self._queued[0][0])
-        return min(dues, default=None)
+            deadlines.append(self._queued[0][0])
+        return min(deadlines, default=None)
 
     def look(self, now_ms: int) -> None:
-        """Has happen what is due."""
+        """Handle all deadlines that have passed."""
         live = self._live
         live.machine.wake(now_ms)
         run_ms = self._run_ms()
         if run_ms is not None and run_ms <= now_ms:
-            self._cancel(f"the run took more than its {live.spec.timeout_s:g} s", now_ms)
+            self._cancel(f"the run timed out after {live.spec.timeout_s:g} s", now_ms)
         while self._queued and self._queued[0][0] <= now_ms:
             _, position = heappop(self._queued)
             if live.machine.state(position) == "ready" and position not in live.running:
                 timeout_s = live.steps.spec(position).queue_timeout_s
                 self._ready.withdraw(position)
-                self._attempts.fail(position, f"waited for room for more than its {timeout_s:g} s", now_ms)
+                self._attempts.fail(position, f"timed out after waiting {timeout_s:g} s for a free slot", now_ms)
 
     def _run_ms(self) -> int | None:
         live = self._live

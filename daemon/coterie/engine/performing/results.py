@@ -1,4 +1,4 @@
-"""The results of one execution: what steps returned, and what the journal keeps of it."""
+"""The step results of one execution, in memory and in the journal."""
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -16,14 +16,18 @@ from coterie.engine.model import Json
 from coterie_protocols.bounded_cache import BoundedCache
 
 Keeping = Literal["objects", "values", "documents"]
-"""The ways to keep results. objects: as they are, in memory. values: so that equal ones can be made of the journal.
-documents: the JSON of functions that ran in other processes, which is for these to read."""
+"""How results are stored.
+
+- objects: unchanged, in memory.
+- values: in the journal, in a form from which equal values can be restored.
+- documents: as the JSON produced by functions in other processes, which only those processes decode.
+"""
 
 CACHED_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The JSON of results that are remembered, together; others are read from the journal when somebody asks."""
+"""Maximum total JSON size of cached results. Other results are read from the journal on demand."""
 
 OBJECT_BYTES_MAX: Final = 64 * 1024
-"""Without a store, the memory for a second copy of a result: a larger one is its object alone."""
+"""Without a store, the largest result that is also copied as JSON. Larger results exist only as objects."""
 
 _PLAIN: Final = (type(None), bool, int, str)
 _UNKNOWN: Final = object()
@@ -32,14 +36,14 @@ _ENTRY_BYTES: Final = 256
 
 
 class Results:
-    """The results by position. `earlier` are those of the same execution before somebody had it tried again."""
+    """Step results by position. `earlier` holds the results of the same execution from before a manual retry."""
 
     def __init__(
-        self, journal: Journal, execution: str, keeping: Keeping, bytes_max: int, earlier: "Results | None" = None
+        self, journal: Journal, execution: str, mode: Keeping, bytes_max: int, earlier: "Results | None" = None
     ) -> None:
         self.journal = journal
         self._execution = execution
-        self._keeping = keeping
+        self._keeping = mode
         self._bytes_max = bytes_max
         self.cache = BoundedCache[int, Any](max_weight=CACHED_BYTES_MAX, lru=False)
         self._unsaved: dict[int, bytes] = {}
@@ -48,7 +52,10 @@ class Results:
         self.here: ObjectsHere = ObjectsHere() if earlier is None else earlier.here
 
     def put(self, position: int, value: Any) -> bytes | None:
-        """The JSON to keep for it (None for None). Raises ConfigurationFailure for what cannot be kept."""
+        """Store a result and return its JSON for the journal, or None if the result is None.
+
+        Raise ConfigurationFailure if the result cannot be stored.
+        """
         if self._keeping == "objects":
             self.objects[position] = value
         if value is None:
@@ -62,7 +69,7 @@ class Results:
         if not self.fits(len(data)):
             raise ConfigurationFailure(
                 f"the result is {len(data)} bytes of JSON; the limit is {self._bytes_max} (result_bytes_max): "
-                "write it to a file and return its name",
+                "write it to a file and return the file name",
                 detail="",
             )
         self._unsaved[position] = data
@@ -71,7 +78,7 @@ class Results:
         return data
 
     def document(self, value: Any) -> Json:
-        """The JSON that stands for a value in the journal. Raises ConfigurationFailure."""
+        """Encode a value as JSON for the journal. Raise ConfigurationFailure if that is not possible."""
         match self._keeping:
             case "objects":
                 return kept(value, self.here.hold)
@@ -81,20 +88,20 @@ class Results:
                 return readable(value)
 
     def value(self, document: Json) -> Any:
-        """The value for which it stands. Raises ConfigurationFailure."""
+        """Decode a value from its journal JSON. Raise ConfigurationFailure if that is not possible."""
         return document if self._keeping == "documents" else restored(document)
 
     def _read(self, data: bytes) -> Any:
         return json.loads(data) if self._keeping == "documents" else restored_text(data)
 
     def fits(self, size: int) -> bool:
-        """May a result be so many bytes of JSON?"""
+        """Return whether a result of `size` bytes of JSON is within the limit."""
         return self._keeping == "objects" or size <= self._bytes_max
 
     def get(self, position: int) -> Any:
-        """The result of that step; None if it returned nothing. Raises ConfigurationFailure.
+        """Return a step's result, or None if it returned nothing. Raise ConfigurationFailure if it cannot be decoded.
 
-        Of values in a store each caller gets a copy: a function may change what it gets, and a restart would undo that.
+        With a store, each caller gets a copy, because a function may mutate the value and a restart would undo that.
         """
         if position in self.objects:
             return self.objects[position]
@@ -108,27 +115,29 @@ class Results:
         return value
 
     def get_shared(self, map_step: int, position: int) -> Any:
-        """The result of that step for a child of `map_step`: it is read once for all of them, until `end_sharing`."""
+        """Return a step's result for a child of `map_step`. All children share one copy until `end_sharing`."""
         shared = self._shared.setdefault(map_step, {})
         if position not in shared:
             shared[position] = self.get(position)
         return shared[position]
 
     def end_sharing(self, map_step: int) -> None:
-        """Forgets what the children of a map step have read."""
+        """Drop the results shared by the children of a map step."""
         self._shared.pop(map_step, None)
 
     def seen(self, position: int) -> Any:
-        """The result for others than steps: of functions in other processes the JSON."""
+        """Return a result for callers other than steps. Results of functions in other processes are returned as
+        JSON.
+        """
         value = self.get(position)
         return json_or_document(value) if self._keeping == "documents" else value
 
     def saved(self) -> None:
-        """Notes that all results so far are in the journal."""
+        """Record that all results so far have been committed to the journal."""
         self._unsaved.clear()
 
     def gather(self, first: int, count: int) -> Any:
-        """The list of so many results from `first` on, as `put` takes it."""
+        """Return `count` results starting at position `first`, as a list that can be passed to `put`."""
         if self._keeping == "objects":
             return [self.get(position) for position in range(first, first + count)]
         gathered: list[Json] = [None] * count
@@ -141,19 +150,19 @@ class Results:
 
 
 class NeededResults(Mapping[str, Any]):
-    """The results of the steps at `positions`, by id, for one attempt. Each is read when it is first asked for."""
+    """The results of an attempt's dependencies, by step ID. Each result is loaded on first access."""
 
-    __slots__ = ("_known", "_positions", "_read")
+    __slots__ = ("_loaded", "_positions", "_read")
 
     def __init__(self, positions: Mapping[str, int], read: Callable[[int], Any]) -> None:
         self._positions = positions
         self._read = read
-        self._known: dict[str, Any] = {}
+        self._loaded: dict[str, Any] = {}
 
     def __getitem__(self, step: str) -> Any:
-        if step not in self._known:
-            self._known[step] = self._read(self._positions[step])
-        return self._known[step]
+        if step not in self._loaded:
+            self._loaded[step] = self._read(self._positions[step])
+        return self._loaded[step]
 
     def __contains__(self, step: object) -> bool:
         return step in self._positions
@@ -166,12 +175,12 @@ class NeededResults(Mapping[str, Any]):
 
 
 def _is_large(value: Any) -> bool:
-    """Would its JSON take more than OBJECT_BYTES_MAX? Found without making it."""
+    """Estimate whether the value's JSON would exceed OBJECT_BYTES_MAX, without serializing it."""
     size, level = 0, [value]
     while level and size <= OBJECT_BYTES_MAX:
-        sized = [each for each in level if type(each) in _SIZED]
+        sized = [item for item in level if type(item) in _SIZED]
         size += len(level) + sum(map(len, sized))
-        level = [*chain.from_iterable(_below(each) for each in sized)] if size <= OBJECT_BYTES_MAX else []
+        level = [*chain.from_iterable(_below(item) for item in sized)] if size <= OBJECT_BYTES_MAX else []
     return size > OBJECT_BYTES_MAX
 
 

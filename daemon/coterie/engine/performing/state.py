@@ -1,4 +1,4 @@
-"""One execution as it stands, and what all of an engine share."""
+"""The state of one execution, and the state shared by all executions of an engine."""
 
 import random
 import time
@@ -22,7 +22,7 @@ from coterie.engine.settings import EngineSettings
 
 
 class RunningStep:
-    """One attempt of a step, under way. `task` is None until it has begun."""
+    """A running attempt of a step. `task` is None until the attempt has been launched."""
 
     __slots__ = (
         "attempt",
@@ -50,13 +50,13 @@ class RunningStep:
         self.stopping = False
 
     def told(self, progress: str) -> None:
-        """A sign of life, and perhaps how far it got."""
+        """Record a heartbeat, with an optional progress message."""
         self.progress = progress
 
 
 @dataclass(slots=True)
 class Returned:
-    """The attempt returned `value`; `arm` is what a conditional step chose."""
+    """The attempt returned `value`. For a conditional step, `arm` is the chosen branch."""
 
     value: Any
     arm: str | None = None
@@ -64,14 +64,14 @@ class Returned:
 
 @dataclass(slots=True)
 class Expanded:
-    """The attempt of a map step found its items."""
+    """The attempt of a map step produced its list of items."""
 
     items: list[Json]
 
 
 @dataclass(slots=True)
 class Failed:
-    """The attempt failed; tried again at `retry_at_ms`, or for good where that is None, and `no_retry` says why."""
+    """The attempt failed. It is retried at `retry_at_ms`; if that is None, `no_retry` may explain why not."""
 
     failure: Failure
     retry_at_ms: int | None
@@ -87,7 +87,7 @@ AttemptResult = Returned | Expanded | Failed | Stopped
 
 
 class ExecutionReader:
-    """Answers a step's questions about the execution that it belongs to; implements `RunReader`."""
+    """Gives a step read-only access to its execution. Implements `RunReader`."""
 
     __slots__ = ("_execution",)
 
@@ -95,29 +95,28 @@ class ExecutionReader:
         self._execution = execution
 
     def needs(self, step: str) -> tuple[str, ...]:
-        """The ids of the steps that it needs."""
+        """Return the IDs of the step's dependencies."""
         execution = self._execution
         root = execution.steps.root(execution.steps.position(step))
         return tuple(execution.graph.ids[need] for need in execution.graph.needs[root])
 
     def state(self, step: str) -> StepState:
-        """The state of a step."""
         return self._execution.machine.state(self._execution.steps.position(step))
 
     def result(self, step: str) -> Json:
-        """The result of a step; None while it has not completed."""
+        """Return a step's result, or None if it has not completed."""
         position = self._execution.steps.position(step)
         return self._execution.results.get(position) if self._execution.machine.state(position) == "completed" else None
 
     def parallel_results(self, step: str) -> list[Json]:
-        """The results of a map step's children so far, None for those that have not completed."""
+        """Return the results of a map step's children, with None for each child that has not completed."""
         execution = self._execution
         first, count = execution.machine.expansion(execution.steps.position(step))
         states, get = execution.machine.state, execution.results.get
         return [get(child) if states(child) == "completed" else None for child in range(first, first + count)]
 
     def errors(self, step: str | None) -> list[Mapping[str, Json]]:
-        """Every failed attempt so far."""
+        """Return the failed attempts of a step, or of all steps if `step` is None."""
         execution = self._execution
         position = None if step is None else execution.steps.position(step)
         notes = execution.results.journal.notes(execution.record.id, position)
@@ -128,18 +127,22 @@ class ExecutionReader:
         ]
 
     def plan(self) -> Mapping[str, Json]:
-        """The plan of the execution."""
+        """Return the execution's plan as JSON."""
         from coterie.engine.planning.plan import make_plan
 
         return make_plan(self._execution.spec).to_json()
 
 
 class ExecutionState:
-    """One execution that is performed, or only looked at. Observers read it; `LiveExecution` alone changes it.
+    """The state of a running or read-only execution. Observers read it; only `LiveExecution` modifies it.
 
-    `running` has the attempts under way by position, `started_ms` the time at which the first one began. `notes` are
-    those that the next transaction writes. `first_ms` has the start of the first attempt of each step with a limit on
-    all of them together. All of its times are those of `clock`.
+    All timestamps come from `clock`.
+
+    Attributes:
+        running: Running attempts by position.
+        started_ms: Start time of the execution's first attempt.
+        first_attempt_ms: Start time of the first attempt of each step that has a total timeout.
+        notes: Journal notes to write in the next transaction.
     """
 
     def __init__(
@@ -162,20 +165,23 @@ class ExecutionState:
         self.running: dict[int, RunningStep] = {}
         self.started_ms: int | None = record.started_ms
         self.first_ms: dict[int, int] = {}
-        self.committed_state: RunState | None = None  # the first turn writes one: that makes the submission durable
+        # None forces the first iteration to commit, which makes the submission durable.
+        self.committed_state: RunState | None = None
         self.notes: list[KeptNote] = []
 
     @property
     def state(self) -> RunState:
-        """The state of the execution, as committed."""
+        """The last committed state of the execution."""
         return self.committed_state or self.record.state
 
     def first_started_ms(self, position: int) -> int:
-        """The start of a running step's first attempt."""
+        """Return the start time of a running step's first attempt."""
         return self.first_ms.get(position, self.running[position].started_ms)
 
     def note(self, kind: NoteKind, position: int | None, body: dict[str, Json], now_ms: int) -> None:
-        """Keeps something out of the ordinary with this turn's transaction. Call within a turn."""
+        """Add a journal note, such as a failure or a signal, to this iteration's transaction. Call within an
+        iteration.
+        """
         self.notes.append(KeptNote(now_ms, kind, position, body))
 
 
@@ -183,70 +189,72 @@ class StepRunner(Protocol):
     """Runs the steps of executions."""
 
     def takes_no_room(self, step_type: str) -> bool:
-        """Do steps of that type only wait, so that they need no room among those that run?"""
+        """Return whether steps of this type only wait, and so need no slot."""
         ...
 
     async def attempt(self, live: ExecutionState, running: RunningStep) -> AttemptResult:
-        """Runs one attempt of a step."""
+        """Run one attempt of a step."""
         ...
 
     async def compensate(self, live: ExecutionState, position: int) -> Failure | None:
-        """Undoes a completed step; returns how that failed."""
+        """Run a completed step's compensation. Return the failure, or None on success."""
         ...
 
     def condition(self, live: ExecutionState, position: int, source: str) -> bool:
-        """Evaluates a step's `if`. Raises StepFailed."""
+        """Evaluate a step's `if`. Raise StepFailed if the expression is invalid."""
         ...
 
     def outputs(self, live: ExecutionState) -> dict[str, Json]:
-        """The outputs of an execution that has ended."""
+        """Return the outputs of a finished execution."""
         ...
 
 
 class Observer(Protocol):
-    """Told what was committed: metrics, traces and event streams are made of it."""
+    """Receives each commit of an execution. Metrics, traces and event streams are built on this."""
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Must be quick, and must not raise."""
+        """Handle a commit. Must return quickly and must not raise."""
         ...
 
 
 class OutputSink(Protocol):
-    """Keeps the lines that steps put out."""
+    """Stores the output of steps."""
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
-        """One line of one attempt."""
+        """Write one line of an attempt's output."""
         ...
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
-        """Closes the output of an attempt."""
+        """Close an attempt's output."""
         ...
 
 
 class NoOutput:
-    """Keeps no output, for engines whose owner reads none."""
+    """An output sink that discards everything."""
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
-        """Keeps nothing."""
+        """Discard the line."""
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
-        """Keeps nothing."""
+        """Do nothing."""
 
 
 def unix_ms() -> int:
-    """The wall clock in milliseconds."""
+    """Return the system time in Unix milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 @dataclass(slots=True)
 class Core:
-    """One engine: its limits, its journal, its functions, its clock and chance.
+    """The state shared by all executions of an engine: limits, journal, functions, clock and random source.
 
-    `registered` are the functions that were registered by name, `brought` those that each workflow brought along, and
-    `functions` all, the first of each name.
-    `starters` has one function for each execution under way, which is called when one of its steps may start.
+    Attributes:
+        functions: All known functions. If several have the same name, the first one wins.
+        registered: Functions registered explicitly by name.
+        workflow_functions: Functions supplied by each workflow, by workflow ID.
+        starters: For each running execution, the callback to invoke when one of its steps is granted a slot.
     """
 
     settings: EngineSettings
@@ -268,7 +276,7 @@ class Core:
 
     @property
     def keeping(self) -> Keeping:
-        """The way in which results are kept."""
+        """How step results are stored."""
         if self.settings.isolate_functions:
             return "documents"
         return "values" if self.durable else "objects"
@@ -276,37 +284,35 @@ class Core:
     def tell(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Passes on what was committed."""
         for observer in self.observers:
             observer.committed(live, rows, notes, change)
 
     def classify(self, error: BaseException) -> Failure:
-        """Turns an error into a classified failure."""
         return self.classifier.classify(error, self.now_ms() / 1000)
 
     def admit(self) -> None:
-        """Starts what there is room for now, in whichever execution."""
+        """Start the steps, of any execution, for which there are free slots."""
         for request in self.admission.admit(steady_ms() / MS):
             self.pass_on(request)
 
     def pass_on(self, request: StepRequest) -> None:
-        """Tells an execution that one of its steps may start."""
+        """Notify an execution that one of its steps was granted a slot."""
         start = self.starters.get(request.execution)
         if start is None:
-            self.admission.release(request.ticket)  # it ended meanwhile
+            self.admission.release(request.ticket)  # the execution finished in the meantime
         else:
             start(request)
 
     def functions_of(self, workflow: str) -> Mapping[str, Callable[..., Any]]:
-        """The functions as a workflow names them: two workflows may each have a lambda of one and the same name."""
+        """Return the functions visible to a workflow. Two workflows may use the same name, for example for lambdas."""
         return ChainMap(self.registered, cast("Any", self.brought.get(workflow, {})), self.functions)
 
     def code_of(self, workflow: str, names: Mapping[str, object]) -> dict[str, str]:
-        """Fingerprints of those of the functions named by a workflow that are registered here."""
+        """Return a fingerprint for each function in `names` that is registered for the workflow."""
         functions = self.functions_of(workflow)
-        known = sorted(name for name in names if name in functions)
-        if not known:
+        registered_names = sorted(name for name in names if name in functions)
+        if not registered_names:
             return {}
         from coterie.engine.functions.location import fingerprint
 
-        return {name: fingerprint(functions[name]) for name in known}
+        return {name: fingerprint(functions[name]) for name in registered_names}

@@ -1,4 +1,4 @@
-"""Accepts executions, and performs each to its end, also after a crash: for as long as an engine is open."""
+"""Accepts executions and runs each to completion while the engine is open, including recovery after a crash."""
 
 import secrets
 from collections.abc import Callable, Iterable, Mapping
@@ -29,39 +29,41 @@ _DIGITS: Final = "0123456789abcdefghjkmnpqrstvwxyz"
 
 
 class Folders(Protocol):
-    """Finds the folders with an execution's files."""
+    """Provides the directories of an execution."""
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """The source tree that it was submitted with, unpacked; None where there is none."""
+        """Return the extracted source tree that was submitted with the execution, or None."""
         ...
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """A folder of its own; None where there is none."""
+        """Return the execution's private working directory, or None."""
         ...
 
 
 class NoFolders:
-    """Steps run where this process runs."""
+    """Provides no directories, so steps run in the current working directory of this process."""
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """None."""
+        """Return None."""
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """None."""
+        """Return None."""
 
 
 class ExecutionsFull(TryLater):
-    """There are too many executions that have not ended for one more."""
+    """The limit on unfinished executions has been reached."""
 
     code = "queue-full"
 
 
 @dataclass(frozen=True, slots=True)
 class ExecutionRequest:
-    """A request for an execution. `key` makes it idempotent; `origin` is the execution that it runs again.
+    """A request to start an execution.
 
-    If `origin` has the key, it passes to the new one.
-    `planned` is what `Plans.make` made of `spec`, if somebody has planned it already.
+    Attributes:
+        key: Idempotency key. If the `origin` execution holds the key, it moves to the new execution.
+        origin: ID of the execution that is being rerun.
+        planned: The result of `PlanCache.plan_spec(spec)`, if the caller already has it.
     """
 
     spec: WorkflowSpec
@@ -75,12 +77,12 @@ class ExecutionRequest:
 
 
 class Submissions:
-    """The executions of one engine, from their acceptance on."""
+    """Tracks the executions of one engine from the moment they are accepted."""
 
     def __init__(self, core: Core) -> None:
         self.core = core
         self.live: dict[str, LiveExecution] = {}
-        self._begun: dict[str, LiveExecution] = {}  # those of `live` that wait for `run`
+        self._begun: dict[str, LiveExecution] = {}  # entries of `live` for which `run` is still to be called
         self.workflows: dict[str, WorkflowSpec] = {}
         self.plans = Plans(core.journal)
         self._objects = BoundedCache[str, Results](OBJECTS_MAX, lru=False)
@@ -88,13 +90,13 @@ class Submissions:
         self._open = {record.id for record in core.journal.unfinished()}
 
     def begin(self, request: ExecutionRequest, runner: StepRunner) -> ExecutionRecord:
-        """Takes a request like `accept`, and the first turn of its performance too; `run` does the rest.
+        """Accept a request, as `accept` does, and commit its first iteration. Call `run` to continue.
 
-        Both are durable when this returns. Raises DiskFailed too.
+        Both are durable when this returns. Raise the same errors as `accept`, or DiskFailed.
         """
-        known = self._known(request)
-        if known is not None:
-            return known
+        existing = self._known(request)
+        if existing is not None:
+            return existing
         record, planned = self._record(request)
         live = self._new(record, runner, planned)
         live.begin(is_new=True)
@@ -103,36 +105,36 @@ class Submissions:
         return record
 
     def accept(self, request: ExecutionRequest, rows: Iterable[StepRow] = ()) -> ExecutionRecord:
-        """Takes a request. The same `key` again gives the same execution.
+        """Record a request. Repeating a request with the same `key` returns the same execution.
 
-        It is on record when this returns, and durable with the first turn of its performance.
+        The execution is in the journal when this returns, and becomes durable with its first iteration.
 
-        Raises InvalidWorkflow, QueueFull, UserError for inputs that do not fit, KeyTaken for a key of another workflow.
+        Raise InvalidWorkflow, QueueFull, UserError for invalid inputs, or KeyTaken if another workflow holds the key.
         """
-        known = self._known(request)
-        if known is not None:
-            return known
+        existing = self._known(request)
+        if existing is not None:
+            return existing
         record, _ = self._record(request)
         self.core.journal.create(record, rows, sync=False)
         self._open.add(record.id)
         return record
 
     def _known(self, request: ExecutionRequest) -> ExecutionRecord | None:
-        """The execution that was submitted with the same key. Raises KeyTaken if it is one of another workflow."""
-        known = None if request.key is None else self.core.journal.by_key(request.key)
-        if known is None or known.id == request.origin:
+        """Return the execution submitted with the same key. Raise KeyTaken if it belongs to another workflow."""
+        existing = None if request.key is None else self.core.journal.by_key(request.key)
+        if existing is None or existing.id == request.origin:
             return None
-        if known.workflow != request.spec.id:
-            raise KeyTaken(str(request.key), known.id, known.workflow)
-        return known
+        if existing.workflow != request.spec.id:
+            raise KeyTaken(str(request.key), existing.id, existing.workflow)
+        return existing
 
     def _record(self, request: ExecutionRequest) -> tuple[ExecutionRecord, Planned]:
         planned = request.planned or self.plans.make(request.spec)
         inputs = checked_inputs(planned.spec, request.inputs)
         if len(self._open) >= self.core.settings.queue_max:
             raise ExecutionsFull(
-                f"{len(self._open)} executions have not ended; the limit is {self.core.settings.queue_max} (queue_max)",
-                "wait for some of them to end, or cancel some",
+                f"{len(self._open)} executions are unfinished; the limit is {self.core.settings.queue_max} (queue_max)",
+                "wait for some of them to finish, or cancel some",
             )
         names = {name for step in planned.spec.steps if isinstance(name := step.config.get("function"), str)}
         now_ms = self.core.now_ms()
@@ -156,19 +158,20 @@ class Submissions:
     async def run(
         self, record: ExecutionRecord, runner: StepRunner, prepare: Callable[[LiveExecution, int], None] | None = None
     ) -> None:
-        """Performs an execution to its end, from wherever it stands. `prepare` is a command to begin with.
+        """Run an execution to completion from its current state. `prepare` is an optional initial command.
 
-        Waits where it is under way already: after a restart that of a sub-workflow is wanted by the step and by itself.
+        If the execution is already running, wait for it instead. This happens after a restart, when a child execution
+        is resumed both by its parent step and on its own.
         """
-        begun = self._begun.pop(record.id, None)
-        if begun is None and record.id in self.live:
+        started = self._begun.pop(record.id, None)
+        if started is None and record.id in self.live:
             await self.live[record.id].ended.wait()
             return
-        live = begun or self._load(record, runner)
+        live = started or self._load(record, runner)
         self._open.add(record.id)
         self.live[record.id] = live
         try:
-            if begun is None:
+            if started is None:
                 live.begin(prepare)
             await live.run()
         finally:
@@ -178,16 +181,18 @@ class Submissions:
             self._objects.put(record.id, live.results)
 
     def look(self, record: ExecutionRecord) -> LiveExecution:
-        """An execution as its journal has it, to be asked and not performed."""
+        """Load an execution from the journal for inspection only."""
         return self._load(record, None)
 
     def find(self, id_: str) -> ExecutionRecord:
-        """The execution of that id or prefix, else the newest of that workflow. Raises NotFound."""
+        """Return the newest execution of the workflow `id_`, or else the execution with that ID or ID prefix.
+
+        Raise NotFound if there is neither.
+        """
         newest = self.core.journal.executions(1, id_)
         return self.core.journal.execution(newest[0].id) if newest else self.core.journal.find(id_)
 
     def results(self, record: ExecutionRecord) -> Results:
-        """The results of an execution."""
         live = self.live.get(record.id)
         if live is not None:
             return live.results
@@ -195,11 +200,11 @@ class Submissions:
         return Results(self.core.journal, record.id, self.core.keeping, self.core.settings.result_bytes_max, earlier)
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """The source tree that an execution was submitted with, unpacked."""
+        """Return the extracted source tree that was submitted with the execution, or None."""
         return self.folders.source_dir(record)
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """A folder of the execution's own."""
+        """Return the execution's private working directory, or None."""
         return self.folders.work_dir(record)
 
     def _load(self, record: ExecutionRecord, runner: StepRunner | None) -> LiveExecution:
@@ -222,7 +227,7 @@ class Submissions:
         planned: Planned,
         rows: dict[int, StepRow],
     ) -> LiveExecution:
-        """Takes up an execution where its journal ends: what was running is lost and runs again."""
+        """Restore an execution from its journal. Attempts that were running are marked as lost and run again."""
         self.core.admission.set_limit(record.id, planned.spec.max_parallel)
         notes = [note for _, note in self.core.journal.notes(record.id)]
         expanded = _expansions(notes)
@@ -237,20 +242,21 @@ class Submissions:
             expansions={position: (first, len(items)) for position, (first, items) in expanded.items()},
             compensable=_undoable(planned.spec),
         )
-        known_ms = last_ms(
+        latest_ms = last_ms(
             *(at_ms for row in rows.values() for at_ms in (row.ready_ms, row.started_ms, row.ended_ms)),
             *(note.at_ms for note in notes),
         )
         earlier = self._objects.get(record.id)
-        live = LiveExecution(self.core, runner, record, planned.spec, planned.graph, machine, known_ms, earlier)
+        live = LiveExecution(self.core, runner, record, planned.spec, planned.graph, machine, latest_ms, earlier)
         for position, (first, items) in expanded.items():
             if position in rows:
-                known = items if runner is None else live.results.value(items)
-                live.attempts.expand_again(position, first, known, rows[position])
+                restored_items = items if runner is None else live.results.value(items)
+                live.attempts.expand_again(position, first, restored_items, rows[position])
         lost = [
             row
             for row in rows.values()
-            if row.state == "running" and row.position not in expanded and not row.reason  # else it was being stopped
+            # A reason means that the step was being stopped.
+            if row.state == "running" and row.position not in expanded and not row.reason
         ]
         for row in lost:
             body: dict[str, Json] = {"attempt": row.attempt, "started_ms": row.started_ms, "ready_ms": row.ready_ms}
@@ -263,24 +269,24 @@ class Submissions:
         return live
 
     def _changed_code(self, record: ExecutionRecord) -> list[str]:
-        now = self.core.code_of(record.workflow, record.code)
-        return [name for name in now if now[name] != record.code[name]]
+        current = self.core.code_of(record.workflow, record.code)
+        return [name for name in current if current[name] != record.code[name]]
 
     async def wait(self, id_: str) -> dict[str, Json]:
-        """Waits for the end of an execution of this engine. Raises NotFound, UserError where nothing performs it."""
+        """Wait for an execution to finish. Raise NotFound, or UserError if it is unfinished but not running."""
         record = self.core.journal.find(id_)
         live = self.live.get(record.id)
         if live is not None:
             await live.ended.wait()
         record = self.core.journal.execution(record.id)
         if record.state not in RUN_ENDED:
-            raise UserError(f"{record.id} has not ended, and nothing performs it", f"resume it: resume {record.id}")
+            raise UserError(f"{record.id} is unfinished but is not running", f"resume it: resume {record.id}")
         return {"id": record.id, "state": record.state, "outputs": dict(record.outputs), "reason": record.reason}
 
     async def run_below(
         self, parent: LiveExecution, key: str, workflow: Json, inputs: Mapping[str, Json], runner: StepRunner
     ) -> dict[str, Json]:
-        """Runs a workflow for a step of another, once for each `key`; cancelled with it."""
+        """Run a child workflow for a step, at most once per `key`. Cancelling the parent cancels the child."""
         spec = self.workflow(workflow) if isinstance(workflow, str) else spec_from_json(workflow)
         record = self.accept(
             ExecutionRequest(spec, inputs, key=key, submitter=parent.record.submitter, source=parent.record.source)
@@ -295,10 +301,10 @@ class Submissions:
         return await self.wait(record.id)
 
     def _cancel_below(self, record: ExecutionRecord) -> None:
-        now_ms, reason = self.core.now_ms(), "the execution that it belongs to was cancelled"
+        now_ms, reason = self.core.now_ms(), "the parent execution was cancelled"
         note = KeptNote(now_ms, "cancelled", None, {"reason": reason})
         live = self.live.get(record.id)
-        if live is not None:  # performed by somebody else
+        if live is not None:  # another task is running it
             live.post(partial(live.cancel, reason))
             return
         change = ExecutionChange(state="cancelled", ended_ms=now_ms, reason=str(note.body["reason"]))
@@ -306,15 +312,15 @@ class Submissions:
         self._open.discard(record.id)
 
     def workflow(self, id_: str) -> WorkflowSpec:
-        """A registered workflow. Raises NotFound."""
+        """Return a registered workflow. Raise NotFound if there is none with this ID."""
         if id_ not in self.workflows:
-            known = ", ".join(sorted(self.workflows)) or "none"
-            raise NotFound(f"there is no workflow {id_!r}", f"workflows here: {known}")
+            registered = ", ".join(sorted(self.workflows)) or "none"
+            raise NotFound(f"workflow {id_!r} not found", f"registered workflows: {registered}")
         return self.workflows[id_]
 
 
 def new_id(now_ms: int) -> str:
-    """An execution's id: `ex-`, nine characters of time (so that ids sort by age) and twelve of chance, in base 32."""
+    """Generate an execution ID: `ex-`, 9 base-32 timestamp digits (so IDs sort by age) and 12 random digits."""
     number, text = now_ms, ""
     for _ in range(9):
         number, digit = divmod(number, 32)
@@ -335,11 +341,11 @@ def _expansions(notes: Iterable[KeptNote]) -> dict[int, tuple[int, list[Json]]]:
 
 
 def _cancelled(notes: Iterable[KeptNote]) -> bool:
-    """Was its end asked for, and not its going on since?"""
-    asked = False
+    """Return whether cancellation was requested and no retry has been requested since."""
+    requested = False
     for note in notes:
         if note.kind == "cancelled":
-            asked = True
+            requested = True
         elif note.kind == "reset":
-            asked = False
-    return asked
+            requested = False
+    return requested

@@ -1,4 +1,4 @@
-"""Ends an attempt when its time is over."""
+"""The timeouts of a step attempt."""
 
 import threading
 
@@ -10,7 +10,7 @@ from coterie.engine.performing.state import ExecutionState, RunningStep
 
 
 class TimeLimits:
-    """The time limits of one attempt: of the try, of all tries together, and of silence."""
+    """The timeouts that apply to one attempt: per-attempt, total and heartbeat."""
 
     def __init__(self, live: ExecutionState, running: RunningStep) -> None:
         step = running.spec
@@ -29,11 +29,11 @@ class TimeLimits:
 
     @property
     def deadline(self) -> float:
-        """The end of the attempt's time, on the clock of the loop."""
+        """The earliest deadline, on the event loop's clock."""
         return min(self._try_s, self._total_s, _after(self._heard_s, self._silence_s))
 
     def told(self, progress: str) -> None:
-        """A sign of life, also from the thread of a sync function."""
+        """Record a heartbeat. May be called from the worker thread of a sync function."""
         if threading.get_ident() != self._thread:
             anyio.from_thread.run_sync(self.told, progress)
             return
@@ -43,14 +43,14 @@ class TimeLimits:
             self.scope.deadline = self.deadline
 
     def sentence(self) -> str:
-        """Says which of the limits ended the step."""
+        """Return a message that describes which timeout expired."""
         step, deadline = self._running.spec, self.deadline
         if deadline == self._try_s:
-            return f"took more than its {step.timeout_s:g} s"
+            return f"timed out after {step.timeout_s:g} s"
         if deadline == self._total_s:
-            return f"all tries together took more than {step.total_timeout_s:g} s"
-        return f"gave no sign of life for {self._silence_s:g} s"
+            return f"exceeded the total timeout of {step.total_timeout_s:g} s for all attempts"
+        return f"sent no heartbeat for {self._silence_s:g} s"
 
 
-def _after(start_s: float, length_s: float | None) -> float:
-    return float("inf") if length_s is None else start_s + length_s
+def _after(start_s: float, timeout_s: float | None) -> float:
+    return float("inf") if timeout_s is None else start_s + timeout_s

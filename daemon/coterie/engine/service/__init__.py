@@ -1,4 +1,4 @@
-"""Runs the engine in the daemon: executions with their logs, source trees, metrics and traces.
+"""Hosts the engine in the daemon: executions with their logs, source trees, metrics and traces.
 
-The rules of an execution are in `coterie.engine`.
+The execution logic itself is in the other packages of `coterie.engine`.
 """

@@ -1,4 +1,4 @@
-"""Forgets what is old: executions beyond the limits, with their folders and logs. In pieces that block nobody."""
+"""Deletes executions beyond the retention limits, with their directories and logs, in small non-blocking batches."""
 
 import time
 from dataclasses import dataclass
@@ -17,74 +17,74 @@ from coterie_protocols.errors import NotFound
 
 INTERVAL_S: Final = 3600.0
 ENDED_MAX: Final = 500
-"""After so many ends it looks without waiting for the hour."""
+"""Number of finished executions that triggers a cleanup before the next scheduled one."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class KeepLimits:
-    """The limits of keeping: seconds after the end, and bytes on the disk."""
+    """Retention limits: seconds since an execution finished, and bytes on disk."""
 
     s: float
     bytes: int
 
 
 class Cleanup:
-    """Holds a journal and what belongs to its executions within limits."""
+    """Keeps the journal, directories and logs of executions within the retention limits."""
 
     def __init__(
         self,
         engine: WorkflowEngine,
         journal: SqliteJournal,
-        folders: ExecutionFolders,
+        directories: ExecutionFolders,
         logs: StepLogs,
-        keep: KeepLimits,
+        retention: KeepLimits,
     ) -> None:
         self._engine = engine
         self._journal = journal
-        self._folders = folders
+        self._folders = directories
         self._logs = logs
-        self._keep = keep
+        self._keep = retention
         self._ended = 0
         self._swept = False
         self._due = trio.Event()
 
     def one_ended(self) -> None:
-        """An execution has ended."""
+        """Count a finished execution, and trigger a cleanup if enough have accumulated."""
         self._ended += 1
         if self._ended >= ENDED_MAX:
             self._due.set()
 
     async def run(self) -> None:
-        """Runs until cancelled. Errors of the disk are told, and it tries again the next time."""
+        """Prune periodically until cancelled. Disk errors are logged, and the next cycle tries again."""
         while True:
             try:
-                forgotten = await self.tidy()
-                if forgotten:
-                    log.info("executions forgotten", count=forgotten)
+                deleted = await self.tidy()
+                if deleted:
+                    log.info("old executions deleted", count=deleted)
             except DiskFailed as error:
-                log.error("old executions are not forgotten", reason=error.message)
+                log.error("cannot delete old executions", reason=error.message)
             with trio.move_on_after(INTERVAL_S):
                 await self._due.wait()
             self._ended, self._due = 0, trio.Event()
 
     async def tidy(self) -> int:
-        """Once; returns how many executions were forgotten. Raises DiskFailed."""
-        forgotten, more = 0, True
-        while more:  # each piece removes rows, of which there is an end
-            piece = self._journal.prune_piece(self._keep.bytes, self._keep.s, unix_ms())
-            forgotten, more = forgotten + piece.executions, piece.more
+        """Run one cleanup and return the number of deleted executions. Raise DiskFailed on a disk error."""
+        deleted, has_more = 0, True
+        while has_more:  # terminates because each batch deletes rows
+            batch = self._journal.prune_piece(self._keep.bytes, self._keep.s, unix_ms())
+            deleted, has_more = deleted + batch.executions, batch.more
             await trio.lowlevel.checkpoint()
         while not self._engine.submissions.live and self._journal.tidy():
             await trio.lowlevel.checkpoint()
         await self._folders.sweep_sources(self._sources_in_use, time.time_ns() / 1e9)
-        if forgotten or not self._swept:  # what an earlier daemon did not come to is swept the first time
+        if deleted or not self._swept:  # the first sweep also removes leftovers of a previous daemon
             await self._folders.sweep(self._is_known)
             await self._logs.sweep(self._is_known)
             self._swept = True
         await self._logs.trim(self._keep.bytes, self._has_ended)
-        return forgotten
+        return deleted
 
     def _is_known(self, name: str) -> bool:
         try:

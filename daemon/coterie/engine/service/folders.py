@@ -1,9 +1,9 @@
-"""The folders of executions: source trees by content, and a folder for each execution that asks for one.
+"""The directories of executions: content-addressed source trees and per-execution working directories.
 
-    sources/<cid>       the unpacked tree of a source blob, shared by all executions that were submitted with it
-    work/<execution>    made when the first step of the execution asks for it, gone with the execution
+- `sources/<cid>`: an extracted source blob, shared by all executions that were submitted with it.
+- `work/<execution>`: created on first use by a step, and deleted with the execution.
 
-Everything here can be made again or is of no use to anybody else, so nothing is fsynced.
+Everything here is either reproducible or temporary, so nothing is fsynced.
 """
 
 import os
@@ -23,13 +23,13 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 
 SOURCE_IDLE_S: Final = 24 * 3600.0
-"""A tree that nobody has used for that long is removed; an execution that needs it later unpacks it again."""
+"""Unused source trees are removed after this long. They are extracted again if needed."""
 
 BATCH_MAX: Final = 64
-"""Folders that are removed at a time, while others go on using their neighbours."""
+"""Number of directories removed per batch. The others remain usable in the meantime."""
 
 DOOMED: Final = ".gone-"
-"""The first part of the name of a folder that is being removed."""
+"""Name prefix of a directory that is being removed."""
 
 _UNFINISHED: Final = ".new-"
 
@@ -38,30 +38,30 @@ class SourceBlobs(Protocol):
     """Stores source trees."""
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes durably. Raises UserError."""
+        """Store a file's content durably. Raise UserError on failure."""
         ...
 
     def path(self, cid: Cid) -> Path:
-        """The path of the bytes. Raises KeyError."""
+        """Return the path of a blob. Raise KeyError if it is missing."""
         ...
 
 
 class BadSource(UserError):
-    """The upload is no source tree."""
+    """The upload is not a valid source archive."""
 
     code = "bad-source"
     exit_code = 65
 
 
 class SourceGone(UserError):
-    """The source tree of an execution is no longer there."""
+    """The source tree of an execution is no longer stored."""
 
     code = "source-gone"
     exit_code = 5
 
 
 class ExecutionFolders:
-    """Implements `engine.submission.Folders` below `directory`."""
+    """Implements `DirectoryProvider`, with all directories under `directory`."""
 
     def __init__(self, directory: Path, blobs: SourceBlobs) -> None:
         self._sources = directory / "sources"
@@ -71,52 +71,52 @@ class ExecutionFolders:
         self._unpacked: set[str] = set()
         self._made: dict[str, Path] = {}
         with disk_errors(directory):
-            for folder in (self._sources, self._work):
-                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            for subdirectory in (self._sources, self._work):
+                subdirectory.mkdir(parents=True, exist_ok=True, mode=0o700)
             for leftover in self._sources.glob(f"{_UNFINISHED}*"):
                 remove_tree(leftover)
 
-    # --- what the engine asks for ---
+    # --- DirectoryProvider ---
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """The source tree that it was submitted with; `prepare` has put it there."""
+        """Return the source tree that was submitted with the execution. `prepare` must have extracted it."""
         return None if record.source is None else self._sources / record.source
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """A folder of its own, made when it is first asked for. Raises DiskFailed."""
-        known = self._made.get(record.id)
-        if known is None:
-            known = self._made[record.id] = self._work / record.id
-            with disk_errors(known):
-                known.mkdir(exist_ok=True, mode=0o700)
-        return known
+        """Return the execution's working directory, creating it on first use. Raise DiskFailed on a disk error."""
+        path = self._made.get(record.id)
+        if path is None:
+            path = self._made[record.id] = self._work / record.id
+            with disk_errors(path):
+                path.mkdir(exist_ok=True, mode=0o700)
+        return path
 
-    # --- what the service asks for ---
+    # --- used by the service ---
 
     async def keep(self, tar: Path) -> Cid:
-        """Keeps an uploaded tar file as a blob, unpacks it, and returns its name. Raises BadSource, DiskFailed."""
+        """Store an uploaded tar file as a blob, extract it and return its CID. Raise BadSource or DiskFailed."""
         cid = await trio.to_thread.run_sync(self._blobs.put_file, tar)
         await self._unpack(cid)
         return cid
 
     async def prepare(self, record: ExecutionRecord) -> None:
-        """Puts the source tree of an execution in its place. Raises SourceGone, BadSource, DiskFailed."""
+        """Extract the execution's source tree if necessary. Raise SourceMissing, BadSource or DiskFailed."""
         if record.source is not None and record.source not in self._unpacked:
             await self._unpack(Cid(record.source))
 
     def forget(self, execution: str) -> None:
-        """The execution has ended: its folder goes where no step has left anything in it."""
-        place = self._made.pop(execution, None)
-        if place is not None:
-            with suppress(OSError):  # not empty, or gone: both are fine
-                place.rmdir()
+        """Remove the working directory of a finished execution if it is empty."""
+        path = self._made.pop(execution, None)
+        if path is not None:
+            with suppress(OSError):  # not empty, or already removed
+                path.rmdir()
 
-    async def sweep(self, is_known: Callable[[str], bool]) -> int:
-        """Removes the folders of executions that nobody knows any more; returns how many."""
-        return await sweep(self._work, is_known)
+    async def sweep(self, execution_exists: Callable[[str], bool]) -> int:
+        """Remove the working directories of deleted executions and return their number."""
+        return await sweep(self._work, execution_exists)
 
     async def sweep_sources(self, in_use: Callable[[], set[str]], now_s: float) -> int:
-        """Removes source trees that were long unused; returns how many. `now_s` is Unix time."""
+        """Remove source trees that have long been unused and return their number. `now_s` is Unix time."""
 
         def is_needed(name: str) -> bool:
             if name.startswith(DOOMED):
@@ -130,7 +130,7 @@ class ExecutionFolders:
         return await sweep(self._sources, is_needed)
 
     async def _unpack(self, cid: Cid) -> None:
-        """Once for all that want it at the same time; those who come later see whether it succeeded."""
+        """Extract a source tree. Concurrent callers take turns, so only the first extracts it unless it fails."""
         while (other := self._unpacking.get(cid)) is not None:
             await other.wait()
         done = self._unpacking[cid] = trio.Event()
@@ -142,45 +142,49 @@ class ExecutionFolders:
             done.set()
 
     def _unpack_in_thread(self, cid: Cid) -> None:
-        place = self._sources / cid
+        target = self._sources / cid
         with disk_errors(self._sources):
-            if place.is_dir():
-                os.utime(place)
+            if target.is_dir():
+                os.utime(target)
                 return
-            beside = self._sources / f"{_UNFINISHED}{secrets.token_hex(8)}"
+            staging_dir = self._sources / f"{_UNFINISHED}{secrets.token_hex(8)}"
             try:
-                unpack_source(self._blobs.path(cid), beside)
-                os.utime(beside)
-                beside.rename(place)
+                unpack_source(self._blobs.path(cid), staging_dir)
+                os.utime(staging_dir)
+                staging_dir.rename(target)
             except KeyError:
-                raise SourceGone(f"the source tree {cid} is not on this peer any more", "submit it again") from None
+                raise SourceGone(
+                    f"source tree {cid} is no longer stored on this peer", "submit the workflow again"
+                ) from None
             except BadMessage as error:
-                raise BadSource(str(error), "upload a tar file as `coterie workflow submit` makes it") from None
+                raise BadSource(
+                    str(error), "upload a tar file in the format that `coterie workflow submit` creates"
+                ) from None
             finally:
-                remove_tree(beside)
+                remove_tree(staging_dir)
 
 
-async def sweep(folder: Path, needed: Callable[[str], bool]) -> int:
-    """Removes what lies in `folder` and is not needed, by name; returns how many.
+async def sweep(directory: Path, is_needed: Callable[[str], bool]) -> int:
+    """Remove the entries of `directory` whose names are not needed, and return their number.
 
-    Each goes under another name first, at once: whoever wants it from then on finds nothing, and never half of it.
+    Each entry is atomically renamed first, so that other users never see a partially deleted directory.
     """
-    names = sorted(os.listdir(folder))
+    names = sorted(os.listdir(directory))
     removed = 0
     for start in range(0, len(names), BATCH_MAX):
-        doomed = [_doomed(folder, name) for name in names[start : start + BATCH_MAX] if not needed(name)]
-        if doomed:
-            await trio.to_thread.run_sync(_remove, doomed)
+        marked = [_doomed(directory, name) for name in names[start : start + BATCH_MAX] if not is_needed(name)]
+        if marked:
+            await trio.to_thread.run_sync(_remove, marked)
         else:
             await trio.lowlevel.checkpoint()
-        removed += len(doomed)
+        removed += len(marked)
     return removed
 
 
-def _doomed(folder: Path, name: str) -> Path:
+def _doomed(directory: Path, name: str) -> Path:
     if name.startswith(DOOMED):
-        return folder / name
-    return (folder / name).rename(folder / f"{DOOMED}{name}")
+        return directory / name
+    return (directory / name).rename(directory / f"{DOOMED}{name}")
 
 
 def _remove(paths: list[Path]) -> None:

@@ -1,6 +1,6 @@
-"""Keeps what steps put out, and lets it be followed as it comes, like what happens to executions.
+"""Stores the output of steps, and streams that output and execution changes to clients.
 
-An attempt has a file, `<execution>/<step>.<attempt>.log`, with its time before every line.
+Each attempt has a log file, `<execution>/<step>.<attempt>.log`, with a timestamp on every line.
 """
 
 import os
@@ -26,21 +26,21 @@ from coterie.system.wall_clock import rfc3339
 from coterie_protocols.errors import NotFound
 
 READ_BYTES: Final = 64 * 1024
-REMOVED: Final = "this log was removed to make room: see the setting engine_keep_bytes"
+REMOVED: Final = "this log was deleted to free disk space: see the engine_keep_bytes setting"
 
 PAUSE_S: Final = 0.1
-"""Between two looks at an execution: ten a second."""
+"""Minimum time between two updates about an execution."""
 STEPS_A_LOOK_MAX: Final = 200
-"""Steps told of at a time; the rest follows. About 4 ms of work."""
+"""Maximum number of steps in one update, which takes about 4 ms. The remaining steps follow in later updates."""
 
 log = structlog.get_logger(__name__)
 
 
 class StepLogs:
-    """Implements `engine.core.OutputSink` in `directory`, at most `log_bytes_max` an attempt. Call it from one loop.
+    """An `OutputSink` that writes up to `log_bytes_max` per attempt under `directory`. Use from one event loop only.
 
-    `on_open` is called with the execution of each log that is opened. A disk that takes no more costs lines, never a
-    step: that is said in the daemon's log.
+    `on_open` is called with the execution ID whenever a log is opened. If the disk is full, lines are dropped and the
+    daemon logs an error, but the step does not fail.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class StepLogs:
     # --- OutputSink ---
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
-        """Writes a line of an attempt; the first one opens its file."""
+        """Write a line of an attempt's output, opening the log file on first use."""
         path = self.path(record.id, step, attempt)
         if path not in self._open:
             self._open[path] = self._opened(path)
@@ -65,18 +65,18 @@ class StepLogs:
             writer.line(text)
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
-        """Closes the log of an attempt."""
+        """Close an attempt's log."""
         if self._open:
             self._close(self.path(record.id, step, attempt))
 
     # --- for readers ---
 
     def path(self, execution: str, step: str, attempt: int) -> Path:
-        """The file of an attempt, if there is one. Ids of the engine name no other folder."""
+        """Return the path of an attempt's log, which may not exist. Engine IDs cannot escape the directory."""
         return self._directory / execution / f"{step}.{attempt}.log"
 
     def read(self, path: Path, offset: int) -> bytes:
-        """Some bytes of an attempt from `offset` on, READ_BYTES at most; empty where there are no more yet."""
+        """Read up to READ_BYTES of a log from `offset`. Return empty bytes if there is no more data yet."""
         if writer := self._open.get(path):
             writer.flush()
         try:
@@ -89,32 +89,32 @@ class StepLogs:
             os.close(file)
 
     def is_open(self, path: Path) -> bool:
-        """Does somebody still write there?"""
+        """Return whether the log is still being written."""
         return path in self._open
 
     async def more(self, path: Path) -> None:
-        """Returns when there is more to read of an open log, or it is closed."""
+        """Wait until an open log has more data or is closed."""
         writer = self._open.get(path)
         if writer is not None:
             await writer.changed.wait()
 
-    async def sweep(self, is_known: Callable[[str], bool]) -> int:
-        """Removes the logs of executions that nobody knows any more; returns of how many."""
-        return await sweep(self._directory, is_known)
+    async def sweep(self, execution_exists: Callable[[str], bool]) -> int:
+        """Remove the logs of deleted executions and return the number of those executions."""
+        return await sweep(self._directory, execution_exists)
 
-    async def trim(self, bytes_max: int, has_ended: Callable[[str], bool]) -> None:
-        """Empties the logs of executions that have ended, the oldest first, until all take `bytes_max` at most."""
-        folders = await trio.to_thread.run_sync(self._sizes)
-        excess = sum(size for _, size, _ in folders) - bytes_max
-        for _, size, name in folders:
+    async def trim(self, bytes_max: int, has_finished: Callable[[str], bool]) -> None:
+        """Truncate the logs of finished executions, oldest first, until all logs fit in `bytes_max`."""
+        directories = await trio.to_thread.run_sync(self._sizes)
+        excess = sum(size for _, size, _ in directories) - bytes_max
+        for _, size, name in directories:
             if excess <= 0:
                 break
-            if has_ended(name):
+            if has_finished(name):
                 await trio.to_thread.run_sync(self._empty, name)
                 excess -= size
 
     def _sizes(self) -> list[tuple[float, int, str]]:
-        """Lists for each execution the time of its last line, the bytes of its logs, and its id."""
+        """Return (modification time, log size in bytes, ID) for each execution, oldest first."""
         return sorted(
             (entry.stat().st_mtime, size_of_tree(entry.path), entry.name) for entry in os.scandir(self._directory)
         )
@@ -124,13 +124,13 @@ class StepLogs:
             path.write_text(f"{rfc3339(self._wall_ms())} {REMOVED}\n")
 
     def close(self) -> None:
-        """Writes what is left."""
+        """Flush and close all logs."""
         for path in list(self._open):
             self._close(path)
 
     def _opened(self, path: Path) -> LogFile | None:
         try:
-            # A daemon that died may have written to it before; an attempt is never started twice under one number.
+            # Append, because a crashed daemon may have written to this file. Attempt numbers are never reused.
             return open_log(path, self._log_bytes_max, self._wall_ms, append=True)
         except OSError as error:
             _lose(path, error)
@@ -145,34 +145,34 @@ class StepLogs:
 
 
 def _lose(path: Path, error: OSError) -> None:
-    log.error("the output of a step is not kept", file=str(path), reason=error.strerror)
+    log.error("cannot write step output", file=str(path), reason=error.strerror)
 
 
 class Watchers:
-    """Implements `engine.core.Observer`: notifies watchers of one execution of the positions of steps that changed."""
+    """An `ExecutionObserver` that notifies the watchers of an execution of the positions of changed steps."""
 
     def __init__(self) -> None:
         self._changes: dict[str, Changes[int]] = {}
         self.all: Changes[str] = Changes()
-        """Tells of executions by their ids."""
+        """Reports the IDs of all executions that change."""
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Costs a look into a dict where nobody watches."""
+        """Notify watchers of a commit. This costs only a dict lookup if there are none."""
         self.all.tell(live.record.id)
         if (changes := self._changes.get(live.record.id)) is not None:
             changes.tell(*[row.position for row in rows])
 
     def tell(self, execution: str) -> None:
-        """Something else happened to it: it has ended here, or nobody performs it any more."""
+        """Notify watchers of a change without a commit: the execution finished or is no longer running."""
         self.all.tell(execution)
         if (changes := self._changes.get(execution)) is not None:
             changes.tell()
 
     @contextmanager
     def watching(self, execution: str) -> Generator[Watcher[int]]:
-        """Watches one execution, from now on."""
+        """Watch an execution for changes from now on."""
         changes = self._changes.setdefault(execution, Changes())
         try:
             with changes.watch() as watcher:
@@ -183,55 +183,58 @@ class Watchers:
 
 
 class NoOutputYet(NotFound):
-    """The attempt has not begun, so it has put out nothing."""
+    """The step has no output because it has not started."""
 
     code = "no-output"
 
 
 class Following:
-    """Follows the executions that `reading` finds."""
+    """Streams the logs and changes of executions."""
 
-    def __init__(self, reading: Reading, journal: SqliteJournal, logs: StepLogs, watchers: Watchers) -> None:
-        self._reading = reading
+    def __init__(self, queries: Reading, journal: SqliteJournal, logs: StepLogs, watchers: Watchers) -> None:
+        self._reading = queries
         self._journal = journal
         self._logs = logs
         self._watchers = watchers
 
     async def log(self, id_: str, step: str, attempt: int | None, offset: int, follow: bool) -> AsyncGenerator[bytes]:
-        """The output of an attempt (None: of the last one) from byte `offset` on; with `follow` until it has ended.
+        """Yield the output of an attempt (the latest if None) from byte `offset`.
 
-        Raises NotFound for what there is not; with `follow` a step that has not begun is waited for.
+        With `follow`, wait for the step to start and continue until the attempt finishes. Raise NotFound if the
+        execution, step or output does not exist.
         """
         record = self._reading.find(id_)
         position = await self._reading.position(record, step)
         with self._watchers.watching(record.id) as watcher:
-            number = attempt or await self._begun(record, step, position, follow, watcher)
-            path = self._logs.path(record.id, step, number)
+            attempt_number = attempt or await self._begun(record, step, position, follow, watcher)
+            path = self._logs.path(record.id, step, attempt_number)
             while True:
-                over = self._is_over(record, position, number)  # asked before the last look into the file
+                finished = self._is_over(
+                    record, position, attempt_number
+                )  # check before the final read, so no output is missed
                 while chunk := self._logs.read(path, offset):
                     offset += len(chunk)
                     yield chunk
                     await trio.lowlevel.checkpoint()
-                if over or not follow:
+                if finished or not follow:
                     return
                 if self._logs.is_open(path):
                     await self._logs.more(path)
                 else:
-                    await watcher.wait()  # the log is opened, or the attempt ends
+                    await watcher.wait()  # until the log is opened or the attempt finishes
 
     async def _begun(
         self, record: ExecutionRecord, step: str, position: int, follow: bool, watcher: Watcher[int]
     ) -> int:
-        """The number of the last attempt, once there is one."""
+        """Return the number of the step's latest attempt. With `follow`, wait for the first one to start."""
         while True:
             row = self._journal.row(record.id, position)
             if row is not None and row.attempt:
                 return row.attempt
             if not follow or self._reading.find(record.id).state in RUN_ENDED:
-                told = "is pending" if row is None else f"is {row.state}"
+                status = "is pending" if row is None else f"is {row.state}"
                 raise NoOutputYet(
-                    f"{step} has put out nothing: it {told}", f"why: coterie workflow explain {record.id}"
+                    f"step {step} has no output: it {status}", f"to see why, run: coterie workflow explain {record.id}"
                 )
             await watcher.wait()
 
@@ -243,34 +246,34 @@ class Following:
 
     @asynccontextmanager
     async def watch(self, id_: str) -> AsyncGenerator["Watch"]:
-        """Watches one execution from now on. Raises NotFound."""
+        """Watch an execution for changes from now on. Raise NotFound if it does not exist."""
         record = self._reading.find(id_)
         with self._watchers.watching(record.id) as watcher:
             yield Watch(self._reading, record, watcher)
 
 
 class Watch:
-    """Watches an execution: `next_views` gives what is new, a few times a second at most."""
+    """A subscription to the changes of one execution, limited to one update per UPDATE_INTERVAL_S."""
 
-    def __init__(self, reading: Reading, record: ExecutionRecord, watcher: Watcher[int]) -> None:
-        self._reading = reading
+    def __init__(self, queries: Reading, record: ExecutionRecord, watcher: Watcher[int]) -> None:
+        self._reading = queries
         self._record = record
         self._watcher = watcher
         self._looked_at = -PAUSE_S
 
     def present(self) -> ExecutionView:
-        """The present state of the execution."""
+        """Return the current state of the execution."""
         return self._reading.view(self._record.id)
 
     async def changed(self) -> None:
-        """Returns when there is something new, PAUSE_S after the last time at the earliest."""
+        """Wait for a change, and until at least UPDATE_INTERVAL_S has passed since the previous update."""
         if not self._watcher.pending:
             await self._watcher.wait()
         await trio.sleep_until(self._looked_at + PAUSE_S)
         self._looked_at = trio.current_time()
 
     async def steps(self) -> list[StepView]:
-        """Some of the steps that changed and were not told of since; none if there are no more."""
-        found = [await self._reading.step(self._record, position) for position in self._watcher.take(STEPS_A_LOOK_MAX)]
+        """Return the next batch of changed steps, or an empty list if all have been reported."""
+        views = [await self._reading.step(self._record, position) for position in self._watcher.take(STEPS_A_LOOK_MAX)]
         await trio.lowlevel.checkpoint()
-        return found
+        return views

@@ -1,6 +1,6 @@
-"""Measures executions: lengths, waits, retries, the critical path, and the timeline with a bar for each attempt.
+"""Computes the metrics of executions (durations, queue waits, retries, critical path) and their timelines.
 
-Reads a thousand rows at a time.
+Rows are processed a thousand at a time, to avoid blocking the event loop.
 """
 
 from array import array
@@ -26,19 +26,19 @@ from coterie_protocols.bounded_cache import BoundedCache
 MS: Final = 1000
 KEPT_MAX: Final = 16
 FRESH_MS: Final = 1000
-"""The time for which the measurements of an execution under way are told again."""
+"""How long the measurements of a running execution are cached."""
 IDLE_TYPES: Final = frozenset({"input", "wait"})
-"""Steps that wait for people, times and signals: they do no work."""
+"""Step types that only wait for input, a timer or a signal, and do not count as work."""
 CRITICAL_MAX: Final = 1000
-"""Steps that a critical path shows: its last ones."""
+"""Maximum number of steps reported for a critical path. The last ones are kept."""
 UNKNOWN: Final = -1
 BARS_MAX: Final = 5_000
-"""Attempts in one answer."""
+"""Approximate maximum number of attempts in one response."""
 
 
 @dataclass(slots=True)
 class Columns:
-    """Times of all steps by position, in milliseconds; UNKNOWN for what has not happened."""
+    """Timestamps of all steps in milliseconds, by position. Events that have not happened are UNKNOWN."""
 
     ready: "array[int]" = field(default_factory=lambda: array("q"))
     started: "array[int]" = field(default_factory=lambda: array("q"))
@@ -46,7 +46,7 @@ class Columns:
     attempt: "array[int]" = field(default_factory=lambda: array("q"))
 
     def add(self, row: StepTimes) -> None:
-        """The next row; positions that have none are filled up."""
+        """Append a row, padding any skipped positions with UNKNOWN."""
         for column, value in (
             (self.ready, row.ready_ms),
             (self.started, row.started_ms),
@@ -58,13 +58,13 @@ class Columns:
             column.append(UNKNOWN if value is None else value)
 
     def ran_ms(self, position: int) -> int | None:
-        """The length of the last attempt; None if there was none, or it has not ended."""
+        """Return the duration of the step's last attempt, or None if it has not started or finished."""
         if position >= len(self.ended) or self.started[position] < 0 or self.ended[position] < 0:
             return None
         return max(0, self.ended[position] - self.started[position])
 
     def waited_ms(self, position: int) -> int | None:
-        """The time that the step waited for room."""
+        """Return how long the step waited for a slot, or None if it has not started."""
         if position >= len(self.started) or self.started[position] < 0 or self.ready[position] < 0:
             return None
         return max(0, self.started[position] - self.ready[position])
@@ -72,9 +72,9 @@ class Columns:
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The measurements of an execution at one moment. `children` are the positions of those that map steps made.
+    """A snapshot of an execution's measurements. `children` maps each map step to the positions of its children.
 
-    `ended_ms` is the end that it had then; one that is tried again has another end later.
+    `ended_ms` is the execution's end time when the snapshot was taken. It changes if the execution is retried.
     """
 
     at_ms: int
@@ -87,20 +87,23 @@ class Measured:
     critical_ms: int
 
     def is_current(self, record: ExecutionRecord, now_ms: int) -> bool:
-        """Do they hold for the execution as it is now?"""
+        """Return whether the snapshot is still valid for the execution."""
         return self.ended_ms == record.ended_ms and (self.ended_ms is not None or now_ms - self.at_ms < FRESH_MS)
 
 
 class Measuring:
-    """Measures the executions that `reading` finds."""
+    """Computes and caches the metrics of executions."""
 
-    def __init__(self, reading: Reading, journal: SqliteJournal) -> None:
-        self._reading = reading
+    def __init__(self, queries: Reading, journal: SqliteJournal) -> None:
+        self._reading = queries
         self._journal = journal
         self._known = BoundedCache[str, Measured](KEPT_MAX, lru=False)
 
     async def metrics(self, id_: str, start: int, limit: int) -> MetricsView:
-        """Measures an execution; `by_step` has the steps of the plan from position `start` on. Raises NotFound."""
+        """Return an execution's metrics, with up to `limit` steps from position `start` in `by_step`.
+
+        Raise NotFound if the execution does not exist.
+        """
         record = self._reading.find(id_)
         planned = await self._reading.planned(record)
         steps = await self._reading.steps_of(record)
@@ -108,7 +111,7 @@ class Measuring:
         totals, count = measured.totals, len(planned.graph.ids)
         end_ms = record.ended_ms or unix_ms()
         wall_ms = 0 if record.started_ms is None else max(0, end_ms - record.started_ms)
-        shown = range(start, min(start + limit, count))
+        positions = range(start, min(start + limit, count))
         return MetricsView(
             execution=record.id,
             status=record.state,
@@ -122,21 +125,24 @@ class Measuring:
             parallel_efficiency=round(measured.work_ms / wall_ms, 4) if wall_ms else None,
             critical_path=measured.critical,
             critical_path_s=measured.critical_ms / MS,
-            by_step=tuple(_step(steps.id(at), measured.columns, at, measured.children.get(at)) for at in shown),
+            by_step=tuple(
+                _step(steps.id(position), measured.columns, position, measured.children.get(position))
+                for position in positions
+            ),
             next=start + limit if start + limit < count else None,
         )
 
     async def _measured(self, record: ExecutionRecord, planned: Planned, steps: ExecutionSteps) -> Measured:
-        known, now_ms = self._known.get(record.id), unix_ms()
-        if known is not None and known.is_current(record, now_ms):
-            return known
+        cached, now_ms = self._known.get(record.id), unix_ms()
+        if cached is not None and cached.is_current(record, now_ms):
+            return cached
         columns = Columns()
         for number, row in enumerate(self._journal.times(record.id), 1):
             columns.add(row)
             if number % CHUNK_ROWS == 0:
                 await trio.lowlevel.checkpoint()
-        maps = any(step.type == "map" for step in planned.spec.steps)
-        expansions = self._reading.notable(record.id).expansions if maps else ()
+        has_maps = any(step.type == "map" for step in planned.spec.steps)
+        expansions = self._reading.notable(record.id).expansions if has_maps else ()
         children = {parent: range(first, first + count) for parent, first, count in expansions}
         critical = _critical(columns, planned.graph)
         measured = Measured(
@@ -153,28 +159,28 @@ class Measuring:
 
 
 async def _work_ms(columns: Columns, planned: Planned, steps: ExecutionSteps, children: Mapping[int, range]) -> int:
-    """The last attempts one after the other, without those that only waited, for others or for their children."""
+    """Sum the durations of all last attempts, excluding idle steps and map steps, which wait for their children."""
     idle = {position for position, step in enumerate(planned.spec.steps) if step.type in IDLE_TYPES}
     idle.update(children)
-    for places in children.values():
-        if places and steps.spec(places[0]).type in IDLE_TYPES:
-            idle.update(places)
+    for positions in children.values():
+        if positions and steps.spec(positions[0]).type in IDLE_TYPES:
+            idle.update(positions)
     total_ms = 0
     for start in range(0, len(columns.ended), CHUNK_ROWS):
-        places = range(start, min(start + CHUNK_ROWS, len(columns.ended)))
-        total_ms += sum(columns.ran_ms(position) or 0 for position in places if position not in idle)
+        positions = range(start, min(start + CHUNK_ROWS, len(columns.ended)))
+        total_ms += sum(columns.ran_ms(position) or 0 for position in positions if position not in idle)
         await trio.lowlevel.checkpoint()
     return total_ms
 
 
 def _critical(columns: Columns, graph: StepGraph) -> list[int]:
-    """The path that determined the end: from the step that ended last back through the need of each that ended last."""
+    """Return the critical path: from the step that finished last, back through each latest-finishing dependency."""
     ended = columns.ended[: len(graph.ids)]
     if not ended or (last := max(ended)) < 0:
         return []
     path = [ended.index(last)]
-    while known := [need for need in graph.needs[path[-1]] if need < len(ended) and ended[need] >= 0]:
-        path.append(max(known, key=lambda need: ended[need]))
+    while finished_needs := [need for need in graph.needs[path[-1]] if need < len(ended) and ended[need] >= 0]:
+        path.append(max(finished_needs, key=lambda need: ended[need]))
     return path[::-1]
 
 
@@ -184,18 +190,18 @@ def _critical_step(planned: Planned, columns: Columns, position: int) -> Critica
 
 
 def _step(id_: str, columns: Columns, position: int, children: range | None) -> StepMetrics:
-    places = [position] if children is None else children
-    ran = [length for place in places if (length := columns.ran_ms(place)) is not None]
-    waited = [length for place in places if (length := columns.waited_ms(place)) is not None]
-    known = [place for place in places if place < len(columns.attempt)]
+    positions = [position] if children is None else children
+    durations = [length_ms for index in positions if (length_ms := columns.ran_ms(index)) is not None]
+    waits = [length_ms for index in positions if (length_ms := columns.waited_ms(index)) is not None]
+    recorded = [index for index in positions if index < len(columns.attempt)]
     return StepMetrics(
         step=id_,
-        items=len(places),
-        duration_p50_s=median(ran) / MS if ran else None,
-        duration_max_s=max(ran) / MS if ran else None,
-        queue_wait_p50_s=median(waited) / MS if waited else None,
-        queue_wait_max_s=max(waited) / MS if waited else None,
-        retries=sum(max(columns.attempt[place] - 1, 0) for place in known),
+        items=len(positions),
+        duration_p50_s=median(durations) / MS if durations else None,
+        duration_max_s=max(durations) / MS if durations else None,
+        queue_wait_p50_s=median(waits) / MS if waits else None,
+        queue_wait_max_s=max(waits) / MS if waits else None,
+        retries=sum(max(columns.attempt[index] - 1, 0) for index in recorded),
     )
 
 
@@ -203,24 +209,24 @@ Picture = Literal["text", "svg"]
 
 
 class Timelines:
-    """Timelines of the executions that `reading` finds."""
+    """Builds the timelines of executions."""
 
-    def __init__(self, reading: Reading, journal: SqliteJournal) -> None:
-        self._reading = reading
+    def __init__(self, queries: Reading, journal: SqliteJournal) -> None:
+        self._reading = queries
         self._journal = journal
 
     async def timeline(self, id_: str, start: int) -> TimelineView:
-        """Every attempt of the steps from position `start` on, at most BARS_MAX or so. Raises NotFound."""
+        """Return about BARS_MAX attempts at most, of the steps from position `start`. Raise NotFound."""
         record = self._reading.find(id_)
-        bars, following = await self._bars(id_, start)
-        shown: list[BarView] = []
+        bars, next_position = await self._bars(id_, start)
+        views: list[BarView] = []
         for first in range(0, len(bars), CHUNK_ROWS):
-            shown += map(_shown, bars[first : first + CHUNK_ROWS])
+            views += map(_shown, bars[first : first + CHUNK_ROWS])
             await trio.lowlevel.checkpoint()
-        return TimelineView(record.id, record.state, time_of(unix_ms()) or "", tuple(shown), following)
+        return TimelineView(record.id, record.state, time_of(unix_ms()) or "", tuple(views), next_position)
 
     async def picture(self, id_: str, kind: Picture, columns: int) -> str:
-        """The timeline as text of so many columns, or as SVG. Raises NotFound."""
+        """Render the timeline as SVG, or as text that is `columns` wide. Raise NotFound."""
         record = self._reading.find(id_)
         bars, _ = await self._bars(id_, 0)
         now_ms = record.ended_ms or unix_ms()
@@ -234,7 +240,7 @@ class Timelines:
         return await trio.to_thread.run_sync(draw)
 
     async def _bars(self, id_: str, start: int) -> tuple[Sequence[Bar], int | None]:
-        """The bars, and the position of the first step that is left out."""
+        """Return the bars, and the position of the first omitted step (None if there is none)."""
         record = self._reading.find(id_)
         steps = await self._reading.steps_of(record)
         ready: dict[int, int | None] = {}
@@ -243,15 +249,24 @@ class Timelines:
             if number % CHUNK_ROWS == 0:
                 await trio.lowlevel.checkpoint()
         bars: list[Bar] = []
-        for number, each in enumerate(self._journal.attempts(record.id), 1):
+        for number, attempt in enumerate(self._journal.attempts(record.id), 1):
             if number % CHUNK_ROWS == 0:
                 await trio.lowlevel.checkpoint()
-            if each.position < start:
+            if attempt.position < start:
                 continue
-            if len(bars) >= BARS_MAX and bars[-1].step != (name := steps.id(each.position)):
+            if len(bars) >= BARS_MAX and bars[-1].step != (name := steps.id(attempt.position)):
                 return bars, steps.position(name)
-            told = each.note.get("ready_ms") if each.note else ready.get(each.position)
-            bars.append(Bar(steps.id(each.position), each.attempt, told, each.started_ms, each.ended_ms, each.state))
+            ready_ms = attempt.note.get("ready_ms") if attempt.note else ready.get(attempt.position)
+            bars.append(
+                Bar(
+                    steps.id(attempt.position),
+                    attempt.attempt,
+                    ready_ms,
+                    attempt.started_ms,
+                    attempt.ended_ms,
+                    attempt.state,
+                )
+            )
         return bars, None
 
 

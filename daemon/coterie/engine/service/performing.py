@@ -1,4 +1,4 @@
-"""Performs executions, each in a task of its own, and takes them up again where the disk failed."""
+"""Runs each execution in its own task, and resumes executions that were interrupted by disk errors."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -18,19 +18,22 @@ from coterie_protocols.backoff import increase_backoff
 
 PAUSE_FIRST_S: Final = 1.0
 PAUSE_MAX_S: Final = 60.0
-"""After each failure of the disk the wait is twice as long, up to this. It has no end: a person frees the disk."""
+"""The delay doubles after each disk error, up to this limit. Retries continue until an operator fixes the disk."""
 
 Prepare = Callable[[LiveExecution, int], None]
-"""A command to begin with."""
+"""A command to apply before an execution's first iteration."""
 
 log = structlog.get_logger(__name__)
 
 
 class Performance:
-    """An execution under way here, to be waited for.
+    """The lifecycle events of an execution that is running in this daemon.
 
-    `begun`: what it was about to do first is done, as far as the disk let it. `committed`: it, and the command that it
-    began with, are on record. `interrupted`: it waits for the disk.
+    Attributes:
+        started: Set once the first iteration has run, or was prevented by an error.
+        committed: Set once the execution and its initial command are in the journal.
+        ended: Set once the execution is no longer running.
+        interrupted: Whether the execution is waiting to retry after a disk error.
     """
 
     __slots__ = ("begun", "committed", "ended", "interrupted")
@@ -43,20 +46,20 @@ class Performance:
 
 
 class Performer:
-    """Performs in `nursery`; whoever cancels that stops all steps, and their executions go on at the next start.
+    """Runs executions in `nursery`. Cancelling it stops all steps; the executions resume at the next startup.
 
-    Implements `engine.core.Observer`. `on_end` is called with the id of each that ended, or was interrupted.
+    Implements `ExecutionObserver`. `on_end` is called with the ID of each execution that finishes or is interrupted.
     """
 
     def __init__(
         self,
         engine: WorkflowEngine,
-        folders: ExecutionFolders,
+        directories: ExecutionFolders,
         nursery: trio.Nursery,
         on_end: Callable[[str], None],
     ) -> None:
         self._engine = engine
-        self._folders = folders
+        self._folders = directories
         self._nursery = nursery
         self._on_end = on_end
         self._performances: dict[str, Performance] = {}
@@ -65,74 +68,78 @@ class Performer:
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Something of an execution is durable."""
+        """Signal an execution's first commit, and release its working directory when it finishes."""
         if self._beginning:
-            performance = self._beginning.pop(live.record.id, None)
-            if performance is not None:
-                performance.committed.set()
+            progress = self._beginning.pop(live.record.id, None)
+            if progress is not None:
+                progress.committed.set()
         if change is not None and change.state in RUN_ENDED:
             self._folders.forget(live.record.id)
 
     def of(self, execution: str) -> Performance | None:
-        """The performance of an execution that is under way here."""
+        """Return the progress of an execution, or None if it is not running in this daemon."""
         return self._performances.get(execution)
 
     def start(self, record: ExecutionRecord, prepare: Prepare | None = None) -> Performance:
-        """Performs an execution from wherever it stands, unless that is done already."""
-        known = self._performances.get(record.id)
-        if known is not None:
-            return known
-        performance = self._performances[record.id] = self._beginning[record.id] = Performance()
+        """Start running an execution from its current state, unless it is already running."""
+        existing = self._performances.get(record.id)
+        if existing is not None:
+            return existing
+        progress = self._performances[record.id] = self._beginning[record.id] = Performance()
         if record.id in self._engine.submissions.live:
-            performance.begun.set()
-        self._nursery.start_soon(self._perform, performance, record, prepare, name=f"execution {record.id}")
-        return performance
+            progress.begun.set()
+        self._nursery.start_soon(self._perform, progress, record, prepare, name=f"execution {record.id}")
+        return progress
 
-    async def _perform(self, performance: Performance, record: ExecutionRecord, prepare: Prepare | None) -> None:
-        pause_s = PAUSE_FIRST_S
+    async def _perform(self, progress: Performance, record: ExecutionRecord, prepare: Prepare | None) -> None:
+        delay_s = PAUSE_FIRST_S
         try:
-            while not await self._once(performance, record, prepare):
-                performance.interrupted = True
+            while not await self._once(progress, record, prepare):
+                progress.interrupted = True
                 self._on_end(record.id)
-                await trio.sleep(pause_s)
-                pause_s = increase_backoff(pause_s, PAUSE_FIRST_S, PAUSE_MAX_S)
-                performance.interrupted = False
-                record = self._engine.core.journal.execution(record.id)  # what it had come to
-                if performance.committed.is_set():
-                    prepare = None  # the command it began with is on record
+                await trio.sleep(delay_s)
+                delay_s = increase_backoff(delay_s, PAUSE_FIRST_S, PAUSE_MAX_S)
+                progress.interrupted = False
+                record = self._engine.core.journal.execution(record.id)  # reload its latest state
+                if progress.committed.is_set():
+                    prepare = None  # the initial command has already been committed
         finally:
             del self._performances[record.id]
             self._beginning.pop(record.id, None)
-            performance.begun.set()
-            performance.committed.set()
-            performance.ended.set()
+            progress.begun.set()
+            progress.committed.set()
+            progress.ended.set()
             self._on_end(record.id)
 
-    async def _once(self, performance: Performance, record: ExecutionRecord, prepare: Prepare | None) -> bool:
-        """Performs it to its end; False where the disk kept it from that. Raises what is our own fault."""
+    async def _once(self, progress: Performance, record: ExecutionRecord, prepare: Prepare | None) -> bool:
+        """Run an execution to completion. Return False after a disk error; any other error is a bug and propagates."""
         id_ = record.id
 
         def begin(live: LiveExecution, now_ms: int) -> None:
             if prepare is not None:
                 prepare(live, now_ms)
-            performance.begun.set()  # whoever waits for it runs when the first turn is over: that has no await in it
+            progress.begun.set()  # waiters wake only after the first iteration, which has no await
 
         try:
             if record.state in RUN_ENDED and prepare is None:
-                return True  # it had ended before the disk failed
+                return True  # it finished before the disk error
             await self._prepare(record)
             async with self._engine.hosting() as host:
                 await self._engine.submissions.run(record, host, begin)
         except (DiskFailed, ExceptionGroup) as error:
             failures = list(errors_in(error))
-            if not all(isinstance(each, DiskFailed) for each in failures):
+            if not all(isinstance(failure, DiskFailed) for failure in failures):
                 raise
-            log.error("execution interrupted: it goes on when the disk does", execution=id_, reason=str(failures[0]))
+            log.error(
+                "execution paused by a disk error; it will resume when writes succeed",
+                execution=id_,
+                reason=str(failures[0]),
+            )
             return False
         return True
 
     async def _prepare(self, record: ExecutionRecord) -> None:
         try:
             await self._folders.prepare(record)
-        except (SourceGone, BadSource) as error:  # the steps that need the tree will fail, and say so
+        except (SourceGone, BadSource) as error:  # steps that need the tree will fail with their own error
             log.error("the source tree of an execution is missing", execution=record.id, reason=error.message)

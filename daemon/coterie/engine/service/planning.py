@@ -1,4 +1,4 @@
-"""Plans of workflows, for people and scripts: of an execution, of a workflow's newest one, of a document."""
+"""Plan and validation queries: for an execution, a workflow's newest execution, or a workflow document."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -16,24 +16,24 @@ from coterie.engine.service.views import ProblemView, ValidationView
 from coterie.engine.steps.factory import StepExecutorFactory
 
 ESTIMATED_FROM_MAX: Final = 20
-"""Executions of a plan whose durations make its estimate."""
+"""Maximum number of previous executions whose durations are used for an estimate."""
 ESTIMATED_ROWS_MAX: Final = 20_000
-"""Steps of these that are summed up, in about 20 ms; a plan of more steps has no estimate."""
+"""Maximum number of step rows summed for an estimate (about 20 ms). Larger plans have no estimate."""
 MS: Final = 1000
 
 
 class Planning:
-    """Plans what `reading` finds."""
+    """Looks up the plans of executions."""
 
-    def __init__(self, engine: WorkflowEngine, reading: Reading, journal: SqliteJournal) -> None:
+    def __init__(self, engine: WorkflowEngine, queries: Reading, journal: SqliteJournal) -> None:
         self._engine = engine
-        self._reading = reading
+        self._reading = queries
         self._journal = journal
 
     async def execution_plan(self, id_: str) -> dict[str, Json]:
-        """The plan of an execution or of a workflow's newest one (coterie.execution-plan/1). Raises NotFound.
+        """Return the plan (coterie.execution-plan/1) of an execution or of a workflow's newest execution.
 
-        What each step took on average in earlier executions makes the estimate.
+        The estimate uses each step's average duration in previous executions. Raise NotFound if there is no match.
         """
         record = self._reading.find(id_)
         planned = await self._reading.planned(record)
@@ -47,14 +47,14 @@ class Planning:
         return await plan_document(planned.spec, estimates, workers)
 
     async def spec(self, id_: str) -> WorkflowSpec:
-        """The workflow that an execution was submitted with. Raises NotFound."""
+        """Return the workflow that an execution was submitted with. Raise NotFound if there is no match."""
         return (await self._reading.planned(self._reading.find(id_))).spec
 
 
 async def plan_document(
     spec: WorkflowSpec, estimates: Mapping[str, float] | None = None, workers: int = 1
 ) -> dict[str, Json]:
-    """The plan of a workflow as a document. Raises InvalidSpec."""
+    """Return the plan of a workflow as JSON. Raise InvalidSpec if the workflow is invalid."""
 
     def in_thread() -> dict[str, Json]:
         return make_plan(spec, estimates=estimates or None).to_json(workers)
@@ -63,7 +63,7 @@ async def plan_document(
 
 
 async def validate(read: Callable[[], WorkflowSpec]) -> ValidationView:
-    """Finds everything that is wrong with the workflow that `read` makes (in a thread), or in what order it runs."""
+    """Load a workflow with `read` in a thread, and return all of its problems or, if it is valid, its step order."""
 
     def in_thread() -> ValidationView:
         spec: WorkflowSpec | None = None
@@ -81,12 +81,16 @@ def _sound(plan: ExecutionPlan) -> ValidationView:
 
 
 def _unsound(problems: tuple[SpecProblem, ...], spec: WorkflowSpec | None) -> ValidationView:
-    told = [ProblemView(each.message, each.step, each.position.line, each.position.column) for each in problems]
-    found: list[tuple[str, ...]] = []
+    problem_views = [
+        ProblemView(problem.message, problem.step, problem.position.line, problem.position.column)
+        for problem in problems
+    ]
+    id_cycles: list[tuple[str, ...]] = []
     if spec is not None:
-        place = {step.id: position for position, step in enumerate(spec.steps)}
+        positions = {step.id: position for position, step in enumerate(spec.steps)}
         needs = {
-            position: [place[need] for need in step.needs if need in place] for position, step in enumerate(spec.steps)
+            position: [positions[need] for need in step.needs if need in positions]
+            for position, step in enumerate(spec.steps)
         }
-        found = [tuple(spec.steps[position].id for position in cycle) for cycle in cycles(needs)]
-    return ValidationView(False, tuple(told), tuple(found), (), ())
+        id_cycles = [tuple(spec.steps[position].id for position in cycle) for cycle in cycles(needs)]
+    return ValidationView(False, tuple(problem_views), tuple(id_cycles), (), ())

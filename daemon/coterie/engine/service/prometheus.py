@@ -1,7 +1,8 @@
-"""The engine's metrics for Prometheus. All names begin with `coterie_engine_`.
+"""The engine's Prometheus metrics. All names start with `coterie_engine_`.
 
-The numbers are kept in plain lists and become samples when somebody asks: a transition costs about a microsecond.
-Labels are bounded: the first WORKFLOWS_MAX workflows have series of their own, all others share "other".
+Values are stored in plain counters and converted to samples at scrape time, so recording a state change takes about a
+microsecond. Label cardinality is bounded: the first WORKFLOWS_MAX workflows get their own series, and all others share
+the label "other".
 """
 
 from bisect import bisect_left
@@ -24,7 +25,7 @@ MS: Final = 1000
 
 
 class _Histogram:
-    """Counts values in buckets, the last of which has no bound, and their sum."""
+    """Bucket counts and the sum of observed values. The last bucket is unbounded."""
 
     __slots__ = ("bounds", "counts", "sum")
 
@@ -38,17 +39,17 @@ class _Histogram:
         self.sum += value
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Cumulative, as the text format wants them."""
-        found: list[tuple[str, float]] = []
+        """Return cumulative bucket counts, as the Prometheus exposition format requires."""
+        cumulative: list[tuple[str, float]] = []
         total = 0
         for bound, count in zip((*map(str, self.bounds), "+Inf"), self.counts, strict=True):
             total += count
-            found.append((bound, total))
-        return found
+            cumulative.append((bound, total))
+        return cumulative
 
 
 class _Series:
-    """The counts of one workflow."""
+    """The metric values of one workflow."""
 
     __slots__ = ("attempts", "compensations", "executions", "lost", "retries", "run_seconds", "steps", "wait_seconds")
 
@@ -64,22 +65,22 @@ class _Series:
 
 
 class EngineMetrics(Collector):
-    """Implements `engine.core.Observer`. `watch` gives it the executions whose present state the gauges show."""
+    """An `ExecutionObserver` that collects metrics. Call `watch` to provide the executions for the gauges."""
 
     def __init__(self) -> None:
         self._series: dict[str, _Series] = {}
         self._live: Mapping[str, ExecutionState] | None = None
 
     def watch(self, live: Mapping[str, ExecutionState]) -> None:
-        """Makes the gauges tell of this engine."""
+        """Set the running executions from which the gauges are computed."""
         self._live = live
 
-    # --- Observer ---
+    # --- ExecutionObserver ---
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Counts what was committed."""
+        """Update the metrics for a commit."""
         series = self._series_of(live.record.workflow)
         for row in rows:
             self._row(series, row)
@@ -88,9 +89,9 @@ class EngineMetrics(Collector):
         if change is not None and change.state in RUN_ENDED and change.ended_ms is not None:
             state = str(change.state)
             _add(series.executions, state)
-            began_ms = change.started_ms if change.started_ms is not None else live.record.created_ms
+            start_ms = change.started_ms if change.started_ms is not None else live.record.created_ms
             histogram = series.run_seconds.setdefault(state, _Histogram(RUN_SECONDS))
-            histogram.observe(max(0, change.ended_ms - began_ms) / MS)
+            histogram.observe(max(0, change.ended_ms - start_ms) / MS)
 
     def _row(self, series: _Series, row: StepRow) -> None:
         if row.started_ms is None:
@@ -123,37 +124,45 @@ class EngineMetrics(Collector):
     # --- Collector ---
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: the metrics are computed when somebody asks."""
+        """Return no descriptions, so that metrics are computed only at scrape time."""
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        """All samples, as of now."""
+        """Yield the current samples of all metrics."""
         yield from self._totals()
         yield from self._lengths()
         if self._live is not None:
             yield from _present(self._live.values())
 
     def _totals(self) -> Iterable[Metric]:
-        attempts = CounterMetricFamily("coterie_engine_attempts", "Attempts that began", labels=["workflow"])
-        lost = CounterMetricFamily("coterie_engine_lost", "Attempts that died with a daemon", labels=["workflow"])
-        retries = CounterMetricFamily("coterie_engine_retries", "Failures tried again", labels=["workflow", "class"])
-        undone = CounterMetricFamily("coterie_engine_compensations", "Steps undone", labels=["workflow", "state"])
-        ended = CounterMetricFamily("coterie_engine_executions", "Executions that ended", labels=["workflow", "state"])
+        attempts = CounterMetricFamily("coterie_engine_attempts", "Step attempts started", labels=["workflow"])
+        lost = CounterMetricFamily(
+            "coterie_engine_lost", "Step attempts lost when the daemon stopped", labels=["workflow"]
+        )
+        retries = CounterMetricFamily(
+            "coterie_engine_retries", "Failed step attempts that were retried", labels=["workflow", "class"]
+        )
+        compensations = CounterMetricFamily(
+            "coterie_engine_compensations", "Step compensations run", labels=["workflow", "state"]
+        )
+        finished = CounterMetricFamily("coterie_engine_executions", "Executions finished", labels=["workflow", "state"])
         for workflow, series in self._series.items():
             attempts.add_metric([workflow], series.attempts)
             lost.add_metric([workflow], series.lost)
             _add_all(retries, workflow, series.retries)
-            _add_all(undone, workflow, series.compensations)
-            _add_all(ended, workflow, series.executions)
-        return (attempts, lost, retries, undone, ended)
+            _add_all(compensations, workflow, series.compensations)
+            _add_all(finished, workflow, series.executions)
+        return (attempts, lost, retries, compensations, finished)
 
     def _lengths(self) -> Iterable[Metric]:
         steps = HistogramMetricFamily(
-            "coterie_engine_step_seconds", "From start to end of an attempt", labels=["workflow", "state"]
+            "coterie_engine_step_seconds", "Duration of step attempts", labels=["workflow", "state"]
         )
-        waits = HistogramMetricFamily("coterie_engine_queue_wait_seconds", "From ready to started", labels=["workflow"])
+        waits = HistogramMetricFamily(
+            "coterie_engine_queue_wait_seconds", "Time that ready steps waited for a slot", labels=["workflow"]
+        )
         runs = HistogramMetricFamily(
-            "coterie_engine_execution_seconds", "From start to end of an execution", labels=["workflow", "state"]
+            "coterie_engine_execution_seconds", "Duration of executions", labels=["workflow", "state"]
         )
         for workflow, series in self._series.items():
             waits.add_metric([workflow], series.wait_seconds.buckets(), series.wait_seconds.sum)
@@ -162,20 +171,22 @@ class EngineMetrics(Collector):
         return (steps, waits, runs)
 
 
-def _present(under_way: Iterable[ExecutionState]) -> Iterable[Metric]:
+def _present(live_executions: Iterable[ExecutionState]) -> Iterable[Metric]:
     executions: dict[str, int] = {"pending": 0, "running": 0, "paused": 0}
     running = waiting = 0
-    for live in under_way:
+    for live in live_executions:
         _add(executions, live.state)
         counts = live.machine.counts()
         running += counts.get("running", 0)
         waiting += counts.get("ready", 0)
-    open_ = GaugeMetricFamily("coterie_engine_executions_open", "Executions under way here, by state", labels=["state"])
+    open_ = GaugeMetricFamily(
+        "coterie_engine_executions_open", "Unfinished executions on this daemon, by state", labels=["state"]
+    )
     for state, count in executions.items():
         open_.add_metric([state], count)
     yield open_
-    yield GaugeMetricFamily("coterie_engine_steps_running", "Steps that run", value=running)
-    yield GaugeMetricFamily("coterie_engine_steps_waiting", "Steps that wait for room", value=waiting)
+    yield GaugeMetricFamily("coterie_engine_steps_running", "Steps currently running", value=running)
+    yield GaugeMetricFamily("coterie_engine_steps_waiting", "Steps waiting for a free slot", value=waiting)
 
 
 def _add(counts: dict[str, int], name: str) -> None:

@@ -1,4 +1,4 @@
-"""Reads executions: from the journal, and from those under way. Nothing here changes anything."""
+"""Read-only queries about executions, answered from the journal and from running executions."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,11 +33,11 @@ RUNNING_MAX: Final = 100
 ASKS_MAX: Final = 100
 NOTABLE_MAX: Final = 256
 LARGE_DOCUMENT_BYTES: Final = 64 * 1024
-"""A document of more than that is read in a thread."""
+"""Documents larger than this are parsed in a thread."""
 
 
 class NoResult(UserError):
-    """The step has not completed, so it returned nothing."""
+    """The step has no result because it has not completed."""
 
     code = "no-result"
     exit_code = 5
@@ -45,9 +45,9 @@ class NoResult(UserError):
 
 @dataclass(frozen=True, slots=True)
 class Notable:
-    """The facts in an execution's notes that its rows lack: functions that changed, and what map steps made.
+    """Data from an execution's journal notes that its rows lack: changed functions and map step expansions.
 
-    `expansions` are (position, first child, number of children).
+    Each entry of `expansions` is (position, position of the first child, number of children).
     """
 
     code_changed: tuple[str, ...] = ()
@@ -55,9 +55,11 @@ class Notable:
 
 
 class Reading:
-    """Reads the executions of `engine`. Ids are whole ones, prefixes, `@last`, `@last-failed`, or a workflow's newest.
+    """Answers queries about the executions of `engine`.
 
-    Everything raises NotFound. Implements `engine.core.Observer` to remember what is rare.
+    An execution is identified by its ID, an ID prefix, `@last`, `@last-failed`, or a workflow ID (for that workflow's
+    newest execution). Methods raise NotFound if there is no match. Implements `ExecutionObserver` to keep its caches up
+    to date.
     """
 
     def __init__(self, engine: WorkflowEngine, journal: SqliteJournal) -> None:
@@ -70,7 +72,7 @@ class Reading:
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Remembers that an execution was resumed with other code."""
+        """Record code changes of a resumed execution, and invalidate its cached note summary."""
         for note in notes:
             if note.kind == "code-changed":
                 self._changed[live.record.id] = tuple(map(str, note.body["functions"]))
@@ -80,23 +82,22 @@ class Reading:
             self._changed.pop(live.record.id, None)
 
     def find(self, id_: str) -> ExecutionRecord:
-        """Finds an execution."""
         return self._engine.execution(id_)
 
     def is_live(self, id_: str) -> bool:
-        """Is it performed at this moment?"""
+        """Return whether the execution is currently running in this engine."""
         return id_ in self._live
 
     def view(self, id_: str) -> ExecutionView:
-        """The state of one execution."""
+        """Return the current state of an execution."""
         return self.view_of(self.find(id_))
 
     def views(self, limit: int, workflow: str | None) -> ExecutionsView:
-        """The newest first, of one workflow or of all."""
+        """List the executions of one workflow, or of all workflows, newest first."""
         return ExecutionsView(tuple(map(self.view_of, self._journal.executions(limit, workflow))))
 
     def view_of(self, record: ExecutionRecord) -> ExecutionView:
-        """The present state of an execution, of which `record` may be older."""
+        """Build the view of an execution, using its live state if it is running, since `record` may be stale."""
         live = self._live.get(record.id)
         if live is None:
             return self._seen(record, record.counts or self._counts(record), (), ())
@@ -132,7 +133,7 @@ class Reading:
         )
 
     def _counts(self, record: ExecutionRecord) -> dict[str, int]:
-        """Counts the steps of an execution that has not ended and that nothing performs at this moment."""
+        """Count the steps, by state, of an execution that is unfinished but not running."""
         totals = self._journal.totals(record.id)
         ended = {name: getattr(totals, name) for name in ("completed", "failed", "skipped", "cancelled")}
         return {**ended, "pending": totals.steps - sum(ended.values())}
@@ -141,14 +142,14 @@ class Reading:
         for running in live.running.values():
             if running.spec.type != "input":
                 continue
-            open_question: KeptNote | None = None
+            open_request: KeptNote | None = None
             for _, note in self._journal.notes(live.record.id, running.position):
                 if note.kind == "asked":
-                    open_question = note
+                    open_request = note
                 elif note.kind in ("answered", "reset"):
-                    open_question = None
-            if open_question is not None:
-                body = open_question.body
+                    open_request = None
+            if open_request is not None:
+                body = open_request.body
                 yield Ask(running.spec.id, body["form"], time_of(body["deadline_ms"]))
 
     def _code_changed(self, record: ExecutionRecord) -> tuple[str, ...]:
@@ -161,15 +162,15 @@ class Reading:
     # --- steps ---
 
     async def planned(self, record: ExecutionRecord) -> Planned:
-        """The plan of an execution; a large one that is not at hand is read in a thread."""
-        plan_of = self._engine.submissions.plans.of
-        whole = record if record.document else self._journal.execution(record.id)
-        if len(whole.document) <= LARGE_DOCUMENT_BYTES or record.id in self._live:
-            return plan_of(whole)
-        return await trio.to_thread.run_sync(plan_of, whole)
+        """Return an execution's plan. A large plan is loaded in a thread unless the execution is running."""
+        load_plan = self._engine.submissions.plans.of
+        full_record = record if record.document else self._journal.execution(record.id)
+        if len(full_record.document) <= LARGE_DOCUMENT_BYTES or record.id in self._live:
+            return load_plan(full_record)
+        return await trio.to_thread.run_sync(load_plan, full_record)
 
     async def steps_of(self, record: ExecutionRecord) -> ExecutionSteps:
-        """The names of its steps, children of map steps included."""
+        """Return the steps of an execution, including the children of map steps."""
         live = self._live.get(record.id)
         if live is not None:
             return live.steps
@@ -181,14 +182,14 @@ class Reading:
         return steps
 
     async def step_count(self, record: ExecutionRecord) -> int:
-        """Counts the steps, children of map steps included."""
+        """Count the steps of an execution, including the children of map steps."""
         live = self._live.get(record.id)
         if live is not None:
             return sum(live.machine.counts().values())
         return sum(record.counts.values()) or len((await self.planned(record)).graph.ids)
 
     async def steps(self, id_: str, start: int, limit: int) -> StepsView:
-        """The steps from position `start` on, at most `limit`."""
+        """Return up to `limit` steps, starting at position `start`."""
         record = self.find(id_)
         steps, count = await self.steps_of(record), await self.step_count(record)
         end = min(start + limit, count)
@@ -197,59 +198,66 @@ class Reading:
         return StepsView(tuple(views), end if end < count else None)
 
     async def step(self, record: ExecutionRecord, position: int) -> StepView:
-        """Describes a step."""
         row = self._journal.row(record.id, position) or StepRow(position, "pending")
         return step_view(await self.steps_of(record), row)
 
     async def position(self, record: ExecutionRecord, step: str) -> int:
-        """The position of the step with that id. Raises NotFound."""
+        """Return the position of the step with this ID. Raise NotFound if there is none."""
         steps = await self.steps_of(record)
         try:
             return steps.position(step)
         except KeyError:
-            known = ", ".join((await self.planned(record)).graph.ids[:20])
-            raise NotFound(f"{record.id} has no step {step!r}", f"its steps: {known}") from None
+            step_ids = ", ".join((await self.planned(record)).graph.ids[:20])
+            raise NotFound(f"{record.id} has no step {step!r}", f"available steps: {step_ids}") from None
 
     async def result(self, id_: str, step: str) -> bytes:
-        """The result of a step, as the JSON of `ResultView`. Raises NoResult if it has not completed."""
+        """Return a step's result as serialized `ResultView` JSON. Raise NoResult if the step has not completed."""
         record = self.find(id_)
         position = await self.position(record, step)
         row = self._journal.row(record.id, position)
         if row is None or row.state != "completed":
             state = "pending" if row is None else row.state
-            raise NoResult(f"{step} has returned nothing: it is {state}", f"see: coterie workflow explain {id_} {step}")
+            raise NoResult(
+                f"step {step} has no result: it is {state}", f"to see why, run: coterie workflow explain {id_} {step}"
+            )
         head = {"schema": "coterie.step-result/1", "execution": record.id, "step": step}
         result = json_text(self._journal.result(record.id, position) or b"null")
         return to_json(head)[:-1] + b',"result":' + result + b"}"
 
     def explain(self, id_: str, step: str | None) -> ExplanationView:
-        """Explains the state of a step, or without `step` of all that did not simply complete."""
+        """Explain the state of a step or, if `step` is None, of every step that did not complete normally."""
         record = self.find(id_)
         explained = [
-            ExplainedStep(each.step, each.state, each.attempt, each.why, tuple(map(_dated, each.history)))
-            for each in self._engine.explain(record.id, step)
+            ExplainedStep(
+                explanation.step,
+                explanation.state,
+                explanation.attempt,
+                explanation.why,
+                tuple(map(_dated, explanation.history)),
+            )
+            for explanation in self._engine.explain(record.id, step)
         ]
         return ExplanationView(record.id, record.state, record.reason, tuple(explained))
 
     def notable(self, id_: str) -> Notable:
-        """Reads the notes of an execution that is not under way."""
-        known = self._notable.get(id_)
-        if known is None:
-            code: tuple[str, ...] = ()
+        """Summarize an execution's journal notes. The result is cached unless the execution is running."""
+        summary = self._notable.get(id_)
+        if summary is None:
+            changed_functions: tuple[str, ...] = ()
             expansions: list[tuple[int, int, int]] = []
             for _, note in self._journal.notes(id_):
                 if note.kind == "code-changed":
-                    code = tuple(map(str, note.body["functions"]))
+                    changed_functions = tuple(map(str, note.body["functions"]))
                 elif note.kind == "expanded" and note.position is not None:
                     expansions.append((note.position, int(note.body["first"]), len(note.body["items"])))
-            known = Notable(code, tuple(expansions))
+            summary = Notable(changed_functions, tuple(expansions))
             if id_ not in self._live:
-                self._notable.put(id_, known)
-        return known
+                self._notable.put(id_, summary)
+        return summary
 
 
 def step_view(steps: ExecutionSteps, row: StepRow) -> StepView:
-    """A step as its row has it."""
+    """Build the view of a step from its journal row."""
     spec = steps.spec(row.position)
     return StepView(
         id=spec.id,
@@ -272,12 +280,12 @@ def _named(counts: Mapping[StepState, int]) -> dict[str, int]:
 
 
 def _dated(entry: Mapping[str, Json]) -> dict[str, Json]:
-    """An entry of a history with times as the API writes them."""
-    dated: dict[str, Json] = {}
+    """Return a history entry with its `*_ms` timestamps converted to the API's RFC 3339 fields."""
+    formatted: dict[str, Json] = {}
     for key, value in entry.items():
         if not key.endswith("_ms"):
-            dated[key] = value
+            formatted[key] = value
         else:
             name = key.removesuffix("_ms")
-            dated[name if name.endswith(("at", "until")) else f"{name}_at"] = time_of(value)
-    return dated
+            formatted[name if name.endswith(("at", "until")) else f"{name}_at"] = time_of(value)
+    return formatted

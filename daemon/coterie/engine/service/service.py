@@ -1,4 +1,4 @@
-"""The daemon's executions: accepted, performed, taken up again after a crash, commanded."""
+"""The daemon's execution service: submits, runs and controls executions, and recovers them after a crash."""
 
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
@@ -38,14 +38,17 @@ JOURNAL_FILE: Final = "engine.db"
 DIRECTORY: Final = "executions"
 KEY_CHARS_MAX: Final = 512
 LARGE_DOCUMENT_STEPS: Final = 500
-"""Workflows with so many steps are read and planned in a thread, so that nobody waits for it."""
+"""Workflows with at least this many steps are parsed and planned in a thread, to keep the event loop responsive."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class ExecutionsSettings:
-    """The settings of executions. `data_dir` is the daemon's; times in seconds; `env` is what steps see of it."""
+    """Settings of the execution service.
+
+    `data_dir` is the daemon's data directory, `env` is the environment passed to steps, and durations are seconds.
+    """
 
     data_dir: Path
     steps: int = 2
@@ -61,24 +64,27 @@ class ExecutionsSettings:
 
 @dataclass(frozen=True, slots=True)
 class ExecutionSubmission:
-    """A workflow to execute. `document` is a coterie.workflow/1; `source` what /v1/sources answered for its tree.
+    """A request to execute a workflow.
 
-    The same `key` again gives the execution that was submitted with it.
+    `document` has the schema coterie.workflow/1. `source` is the ID that /v1/sources returned for the source tree.
+    Submitting the same `key` again returns the existing execution.
     """
 
-    __pydantic_config__: ClassVar = ConfigDict(extra="forbid", title="ExecutionBody")  # as its schema is called
+    __pydantic_config__: ClassVar = ConfigDict(extra="forbid", title="ExecutionBody")  # the name of its OpenAPI schema
 
     document: dict[str, Json]
     inputs: Annotated[Mapping[str, Json], OPTIONAL] = field(default_factory=dict[str, Json])
     key: Annotated[str, Field(min_length=1, max_length=KEY_CHARS_MAX)] | None = None
     retry: Annotated[bool, OPTIONAL] = False
-    """True to run a failed execution of that key as it is now; completed steps that have not changed are kept."""
+    """Whether to rerun a failed execution with the same key using this document. Unchanged completed steps are
+    reused.
+    """
     priority: Priority | None = None
     source: Short | None = None
 
 
 class Executions:
-    """All executions of one daemon. Use it within `opened`."""
+    """Manages all executions of one daemon. Use it inside `async with service.open()`."""
 
     def __init__(self, settings: ExecutionsSettings, blobs: SourceBlobs, observers: tuple[Observer, ...] = ()) -> None:
         directory = settings.data_dir / DIRECTORY
@@ -101,18 +107,21 @@ class Executions:
         self.measuring = Measuring(self.reading, self.journal)
         self.timelines = Timelines(self.reading, self.journal)
         self.planning = Planning(self.engine, self.reading, self.journal)
-        keep = KeepLimits(settings.keep_s, settings.keep_bytes)
-        self._cleanup = Cleanup(self.engine, self.journal, self.folders, self.logs, keep)
+        retention = KeepLimits(settings.keep_s, settings.keep_bytes)
+        self._cleanup = Cleanup(self.engine, self.journal, self.folders, self.logs, retention)
         self._performing = trio.CancelScope()
         self._all_stopped = trio.Event()
 
     @asynccontextmanager
     async def opened(self) -> AsyncGenerator[None]:
-        """Takes up what an earlier daemon left, and performs until it is left. What was not over then goes on later."""
+        """Resume unfinished executions and run new ones until the context exits.
+
+        Executions that are unfinished at exit resume at the next startup.
+        """
         try:
             killed = await kill_orphans(tracking_prefix(self._work_dir))
             if killed:
-                log.warning("killed what an earlier daemon left running", processes=killed)
+                log.warning("killed orphaned processes of a previous daemon", processes=killed)
             async with self.engine, trio.open_nursery() as nursery:
                 await nursery.start(self._perform_all)
                 nursery.start_soon(self._cleanup.run)
@@ -123,16 +132,16 @@ class Executions:
             self.close()
 
     def sources(self) -> set[Cid]:
-        """The blobs with the source trees of executions that are known: they can be run again."""
+        """Return the source tree blobs of all stored executions, which are needed to rerun them."""
         return set(map(Cid, self.journal.sources()))
 
     def close(self) -> None:
-        """Lets go of the files. May be called again."""
+        """Close the logs and the journal. Safe to call more than once."""
         self.logs.close()
         self.journal.close()
 
     async def stop(self) -> None:
-        """Stops all steps, and begins no more; returns when they have ended."""
+        """Stop all steps, start no new ones, and wait until they have exited."""
         self._performing.cancel()
         await self._all_stopped.wait()
 
@@ -151,10 +160,10 @@ class Executions:
     def _resume(self) -> None:
         unfinished = {record.id: record for record in self.journal.unfinished()}
         for record in unfinished.values():
-            if parent_of(record) not in unfinished:  # else the step that it belongs to goes on with it
+            if parent_of(record) not in unfinished:  # a child execution is resumed by its parent step
                 self.performer.start(record)
         if unfinished:
-            log.info("executions taken up again", count=len(unfinished))
+            log.info("executions resumed", count=len(unfinished))
 
     def _ended(self, id_: str) -> None:
         self._cleanup.one_ended()
@@ -165,9 +174,9 @@ class Executions:
     async def submit(
         self, submission: ExecutionSubmission, submitter: str = "", tree: Path | None = None
     ) -> ExecutionView:
-        """Accepts and begins an execution, with the source `tree` in a tar file; both are durable when it returns.
+        """Accept and start an execution. `tree` is a tar file with its source. Both are durable on return.
 
-        Raises InvalidWorkflow, QueueFull, BadSource, UserError for inputs that do not fit, DiskFailed.
+        Raise InvalidWorkflow, QueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
         """
         source = None if tree is None else await self.folders.keep(tree)
         planned = await self._planned(submission.document)
@@ -195,46 +204,46 @@ class Executions:
             return plan(document)
         return await trio.to_thread.run_sync(plan, document)
 
-    # --- commands; each raises NotFound, NotPossible ---
+    # --- commands; each may raise NotFound or NotPossible ---
 
     async def cancel(self, id_: str, reason: str) -> ExecutionView:
-        """Stops what runs and starts nothing more; returns once it has ended."""
+        """Stop the running steps, start no new ones, and wait until the execution has finished."""
         id_ = await self._commanded(id_)
         await self.engine.cancel_workflow(id_, reason)
         return self.reading.view(id_)
 
     async def pause(self, id_: str) -> ExecutionView:
-        """Starts nothing more until it is resumed; what runs goes on."""
+        """Start no new steps until the execution is resumed. Running steps continue."""
         id_ = await self._commanded(id_)
         await self.engine.pause_workflow(id_)
         return self.reading.view(id_)
 
     async def resume(self, id_: str) -> ExecutionView:
-        """Goes on with a paused execution."""
+        """Resume a paused execution."""
         id_ = await self._commanded(id_)
         await self.engine.resume_workflow(id_)
         return self.reading.view(id_)
 
     async def skip(self, id_: str, step: str, reason: str) -> ExecutionView:
-        """Has a step count as done without a result."""
+        """Mark a step as done, without a result."""
         id_ = await self._commanded(id_)
         await self.engine.skip_step(id_, step, reason)
         return self.reading.view(id_)
 
     async def signal(self, id_: str, name: str, data: Json) -> ExecutionView:
-        """Sends a signal, which a `wait` step takes."""
+        """Send a signal for a `wait` step to receive."""
         id_ = await self._commanded(id_)
         await self.engine.signal(id_, name, data)
         return self.reading.view(id_)
 
     async def answer(self, id_: str, step: str, value: Json) -> ExecutionView:
-        """Answers an `input` step. Raises NotAsked, BadAnswer."""
+        """Answer an `input` step. Raise NotAsked or BadAnswer if the answer is not accepted."""
         id_ = await self._commanded(id_)
         await self.engine.answer(id_, step, value)
         return self.reading.view(id_)
 
     async def retry(self, id_: str, step: str | None) -> ExecutionView:
-        """Tries failed and cancelled steps (or one) again, in the same execution; returns once that is durable."""
+        """Retry one step, or all failed and cancelled steps, in the same execution. Return once that is durable."""
         id_ = await self._commanded(id_)
         record, prepare = await commands.revival(self.engine.submissions, id_, step)
         if prepare is not None:
@@ -242,7 +251,7 @@ class Executions:
         return self.reading.view(id_)
 
     async def rerun(self, id_: str, failed: bool, step: str | None) -> ExecutionView:
-        """Executes the same plan again, as a new execution that takes over what it can (`commands.rerun`)."""
+        """Run the same plan as a new execution, reusing results where possible (see `commands.rerun`)."""
         await self.folders.prepare(self.reading.find(id_))
         self._check_going()
         record = commands.rerun(self.engine.submissions, self.reading.find(id_).id, failed=failed, step=step)
@@ -250,31 +259,33 @@ class Executions:
         return self.reading.view(record.id)
 
     async def _begun(self, record: ExecutionRecord, prepare: Prepare | None) -> None:
-        performance = self.performer.start(record, prepare)
-        if not performance.begun.is_set():  # a wait for what has happened lets others go first
-            await performance.begun.wait()
+        progress = self.performer.start(record, prepare)
+        if not progress.begun.is_set():  # waiting on a set event would still yield to other tasks
+            await progress.begun.wait()
         if prepare is not None:
-            await performance.committed.wait()
+            await progress.committed.wait()
 
     def _check_going(self) -> None:
-        """Raises TryLater where nothing begins any more."""
+        """Raise TryLater if the service is stopping."""
         if self._performing.cancel_called:
-            raise TryLater("this daemon is stopping", "try again when it has started again")
+            raise TryLater("this daemon is stopping", "try again after it has restarted")
 
     async def _commanded(self, id_: str) -> str:
-        """The whole id of an execution that can take commands now. Raises NotFound, TryLater."""
+        """Return the full ID of an execution once it can accept commands. Raise NotFound or TryLater."""
         self._check_going()
         record = self.reading.find(id_)
-        performance = self.performer.of(record.id)
-        if performance is not None and performance.interrupted:
-            raise TryLater(f"{record.id} waits for the disk", "free some space; the daemon's log says more")
-        if performance is not None and record.state in RUN_ENDED:
-            await performance.ended.wait()  # its last turn is over: a command would never be heard
+        progress = self.performer.of(record.id)
+        if progress is not None and progress.interrupted:
+            raise TryLater(
+                f"{record.id} is paused by a disk error", "free some disk space; see the daemon's log for details"
+            )
+        if progress is not None and record.state in RUN_ENDED:
+            await progress.ended.wait()  # its last iteration has run, so a posted command would be ignored
         return record.id
 
 
 def parent_of(record: ExecutionRecord) -> str | None:
-    """The execution that runs this one as a step of its own: it gave it the idempotency key of that step."""
+    """Return the parent execution's ID. A child's key is the idempotency key of the parent's step."""
     return None if record.key is None else record.key.partition("/")[0]
 
 

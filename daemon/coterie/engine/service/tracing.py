@@ -1,8 +1,8 @@
-"""Traces for OpenTelemetry: a span for each run, step and attempt, made of what was committed.
+"""OpenTelemetry tracing: builds a span for each run, step and attempt from journal commits.
 
-The ids follow from those of the execution, so a run that was interrupted goes on in the same trace. Spans are handed to
-the SDK's batch processor, which has a bounded queue and a thread of its own: a collector that is slow, wrong or gone
-costs spans and nothing else. The SDK is imported only where traces are wanted.
+Trace and span IDs are derived from the execution ID, so an interrupted run resumes in the same trace. Spans go to the
+SDK's batch processor, which has a bounded queue and its own thread. A slow, misconfigured or unreachable collector
+therefore only causes spans to be dropped. The SDK is imported only if tracing is enabled.
 """
 
 import hashlib
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 NS_PER_MS: Final = 1_000_000
 TRACES_PATH: Final = "/v1/traces"
 EXPORT_TIMEOUT_S: Final = 2
-"""The time for one export, and for the last one at the daemon's end."""
+"""Timeout for each export, including the final one at daemon shutdown."""
 EXPORT_TIMEOUT_MS: Final = EXPORT_TIMEOUT_S * 1000
 SCOPE: Final = "coterie.engine"
 
 
 class TracingNotInstalled(UserError):
-    """Traces are wanted, and what sends them is not there."""
+    """Tracing is configured, but the OpenTelemetry packages are not installed."""
 
     code = "tracing-not-installed"
 
 
 class Tracing:
-    """Implements `engine.core.Observer`; spans go to `processor` when they have ended."""
+    """An `ExecutionObserver` that sends finished spans to `processor`."""
 
     def __init__(self, processor: "SpanProcessor", resource: Mapping[str, str]) -> None:
         from opentelemetry.sdk.resources import Resource
@@ -51,7 +51,7 @@ class Tracing:
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Sends the spans of what has ended."""
+        """Send spans for the attempts, steps and runs that finished in this commit."""
         for note in notes:
             if note.kind in ("failed", "lost") and note.position is not None:
                 self._told(live, note.position, note)
@@ -62,11 +62,11 @@ class Tracing:
             self._run(live, change)
 
     def close(self) -> None:
-        """Sends what waits, for EXPORT_TIMEOUT_S at most."""
+        """Flush pending spans, waiting at most EXPORT_TIMEOUT_S."""
         self._processor.shutdown()
 
     def _told(self, live: ExecutionState, position: int, note: KeptNote) -> None:
-        """An attempt that failed or was lost: a note tells of it."""
+        """Send the span of a failed or lost attempt, as recorded in a journal note."""
         body = note.body
         started_ms = body.get("started_ms")
         if not isinstance(started_ms, int):
@@ -86,18 +86,18 @@ class Tracing:
         assert row.ended_ms is not None
         first_ms = self._first_ms.pop((live.record.id, row.position), None)
         if row.started_ms is None:
-            return  # skipped, or cancelled before it began: there is no time in it
-        if row.state != "failed":  # the note of that attempt made its span
+            return  # skipped, or cancelled before it started, so it has no duration
+        if row.state != "failed":  # a failed attempt's span was already sent from its journal note
             span = (row.started_ms, row.ended_ms)
             self._attempt(live, row.position, row.attempt, span, row.state, row.reason, {})
         step = live.steps.id(row.position)
-        begin_ms = first_ms if first_ms is not None else row.ready_ms or row.started_ms
+        start_ms = first_ms if first_ms is not None else row.ready_ms or row.started_ms
         self._send(
             live,
             f"step {step}",
             span_id=_span_id(live.record.id, step),
             parent_id=_span_id(live.record.id),
-            times_ms=(begin_ms, row.ended_ms),
+            times_ms=(start_ms, row.ended_ms),
             failed=row.reason or row.state if row.state in ("failed", "cancelled") and not row.tolerated else "",
             attributes={
                 "coterie.step": step,
@@ -116,7 +116,7 @@ class Tracing:
         times_ms: tuple[int, int],
         state: str,
         reason: str,
-        more: Mapping[str, str],
+        extra_attributes: Mapping[str, str],
     ) -> None:
         step = live.steps.id(position)
         self._send(
@@ -126,7 +126,7 @@ class Tracing:
             parent_id=_span_id(live.record.id, step),
             times_ms=times_ms,
             failed=(reason or state) if state != "completed" else "",
-            attributes={"coterie.step": step, "coterie.attempt": attempt, "coterie.state": state, **more},
+            attributes={"coterie.step": step, "coterie.attempt": attempt, "coterie.state": state, **extra_attributes},
         )
 
     def _run(self, live: ExecutionState, change: ExecutionChange) -> None:
@@ -160,7 +160,7 @@ class Tracing:
         attributes: Mapping[str, str | int],
     ) -> None:
         trace = trace_id(live.record.id)
-        begin_ms, end_ms = times_ms
+        start_ms, end_ms = times_ms
         span = self._span_type(
             name,
             context=self._context_type(trace, span_id, False, self._flags),
@@ -168,21 +168,21 @@ class Tracing:
             resource=self._resource,
             attributes=dict(attributes),
             status=self._status(self._error, failed) if failed else self._status(self._ok),
-            start_time=begin_ms * NS_PER_MS,
-            end_time=max(begin_ms, end_ms) * NS_PER_MS,
+            start_time=start_ms * NS_PER_MS,
+            end_time=max(start_ms, end_ms) * NS_PER_MS,
             instrumentation_scope=self._scope,
         )
         self._processor.on_end(span)
 
 
 def open_tracing(endpoint: str, resource: Mapping[str, str]) -> Tracing:
-    """Traces to the collector at `endpoint`, by OTLP over HTTP. Raises TracingNotInstalled."""
+    """Create a tracer that exports to `endpoint` with OTLP over HTTP. Raise TracingNotInstalled if it cannot."""
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
     except ImportError as error:
         raise TracingNotInstalled(
-            f"otel_endpoint is set, and traces cannot be sent: {error}",
+            f"otel_endpoint is set, but the OpenTelemetry packages cannot be imported: {error}",
             "pip install 'coterie[otel]', or leave otel_endpoint empty",
         ) from None
     exporter = OTLPSpanExporter(endpoint=f"{endpoint}{TRACES_PATH}", timeout=EXPORT_TIMEOUT_S)
@@ -191,10 +191,10 @@ def open_tracing(endpoint: str, resource: Mapping[str, str]) -> Tracing:
 
 
 def trace_id(execution: str) -> int:
-    """The trace of an execution."""
+    """Return the trace ID of an execution."""
     return int.from_bytes(hashlib.sha256(execution.encode()).digest()[:16], "big") or 1
 
 
-def _span_id(execution: str, *below: str) -> int:
-    name = "/".join((execution, *below))
+def _span_id(execution: str, *path: str) -> int:
+    name = "/".join((execution, *path))
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[16:24], "big") or 1

@@ -1,6 +1,6 @@
-"""Views of executions on the control socket: stable, documented shapes, field by field the JSON of the API.
+"""The API's views of executions. Each class is a stable, documented JSON object with the same fields.
 
-Times are RFC 3339 in UTC with milliseconds, and None for what has not happened; lengths are seconds.
+Timestamps are RFC 3339 in UTC with milliseconds, or None if the event has not happened. Durations are seconds.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ SECONDS_MAX: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A question that an `input` step waits with; `form` is the JSON Schema of its answer."""
+    """A pending request of an `input` step. `form` is the JSON Schema that the answer must match."""
 
     step: str
     form: Mapping[str, Json]
@@ -25,9 +25,9 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class ExecutionView:
-    """One execution. `counts` counts its steps by state; `running` and `asks` hold the first few.
+    """An execution. `counts` is the number of steps in each state; `running` and `asks` are truncated lists.
 
-    `code_changed` names functions that were other ones when it was resumed than when it began.
+    `code_changed` lists the functions whose code changed between the start of the execution and its resumption.
     """
 
     id: str
@@ -54,7 +54,7 @@ class ExecutionView:
 
 @dataclass(frozen=True, slots=True)
 class ExecutionsView:
-    """Executions, the newest first."""
+    """A list of executions, newest first."""
 
     executions: tuple[ExecutionView, ...]
     schema: Literal["coterie.executions/1"] = "coterie.executions/1"
@@ -62,12 +62,12 @@ class ExecutionsView:
 
 @dataclass(frozen=True, slots=True)
 class StepView:
-    """One step by its position in the plan; children of map steps come after the plan's own.
+    """A step of an execution. `position` is its index in the plan; children of map steps follow the planned steps.
 
-    `due_at` is when it is tried again. `needs` are ids.
+    `due_at` is the time of the next retry. `needs` lists the IDs of its dependencies.
     """
 
-    __module__ = "coterie.executions.views"  # names its schema in /v1/openapi.json, for ever
+    __module__ = "coterie.executions.views"  # pins the schema name in /v1/openapi.json; do not change
 
     id: str
     position: int
@@ -85,7 +85,7 @@ class StepView:
 
 @dataclass(frozen=True, slots=True)
 class StepsView:
-    """A page of steps; `next` is the position where the next one starts, None after the last."""
+    """A page of steps. `next` is the start position of the next page, or null on the last page."""
 
     steps: tuple[StepView, ...]
     next: int | None
@@ -104,7 +104,7 @@ class ResultView:
 
 @dataclass(frozen=True, slots=True)
 class ExplainedStep:
-    """The reason for the state of a step; `history` has its failures and what people did, oldest first."""
+    """The reason for a step's state. `history` lists its failures and manual interventions, oldest first."""
 
     step: str
     state: StepState
@@ -115,7 +115,7 @@ class ExplainedStep:
 
 @dataclass(frozen=True, slots=True)
 class ExplanationView:
-    """The reasons why steps of an execution wait, were skipped, were tried again, or ended as they did."""
+    """Explains why the steps of an execution are waiting, were skipped or retried, or finished as they did."""
 
     execution: str
     status: RunState
@@ -126,7 +126,7 @@ class ExplanationView:
 
 @dataclass(frozen=True, slots=True)
 class BarView:
-    """An attempt of a step; `state` is "lost" where it died with a daemon."""
+    """An attempt of a step. `state` is "lost" if the daemon stopped while the attempt was running."""
 
     step: str
     attempt: int
@@ -138,7 +138,7 @@ class BarView:
 
 @dataclass(frozen=True, slots=True)
 class TimelineView:
-    """Every attempt, by step and then in order. `next` is the position of the first step that is left out, or None."""
+    """All attempts, ordered by step and attempt. `next` is the position of the first omitted step, or null."""
 
     execution: str
     status: RunState
@@ -150,9 +150,9 @@ class TimelineView:
 
 @dataclass(frozen=True, slots=True)
 class StepMetrics:
-    """The times of a step: of its last attempt, or, for a map step, of those of its children (`items` of them).
+    """The timing of a step's last attempt or, for a map step, of the last attempts of its `items` children.
 
-    `retries` counts starts after the first.
+    `retries` is the number of attempts after the first.
     """
 
     step: str
@@ -166,7 +166,7 @@ class StepMetrics:
 
 @dataclass(frozen=True, slots=True)
 class CriticalStep:
-    """A step of the path that determined the end, with what it waited for room and how long it ran."""
+    """A step on the critical path, with its queue wait and running time."""
 
     step: str
     queue_wait_s: float
@@ -175,11 +175,12 @@ class CriticalStep:
 
 @dataclass(frozen=True, slots=True)
 class MetricsView:
-    """The measurements of an execution; retries and lost attempts are counted over all steps.
+    """The metrics of an execution. `retries` and `lost` count attempts across all steps.
 
-    `work_s` is what its attempts take one after the other, without those that only waited for people, times and
-    signals; `parallel_efficiency` is that divided by `wall_s`, None before there is any. `critical_path` is the chain
-    of steps that determined the end, as measured. `by_step` is a page, and `next` where the next one starts.
+    `work_s` is the total running time of all attempts, excluding steps that only wait for input, a timer or a signal.
+    `parallel_efficiency` is `work_s` divided by `wall_s`, or null while `wall_s` is 0. `critical_path` is the measured
+    chain of steps that determined the end time. `by_step` is one page of steps, and `next` is the start position of the
+    next page.
     """
 
     execution: str
@@ -201,7 +202,7 @@ class MetricsView:
 
 @dataclass(frozen=True, slots=True)
 class ProblemView:
-    """A problem of a workflow: in one sentence, of which step (or ""), at which line and column (or 0)."""
+    """A validation error. `step` is empty if no step is affected; `line` and `column` are 0 if unknown."""
 
     message: str
     step: str
@@ -211,7 +212,7 @@ class ProblemView:
 
 @dataclass(frozen=True, slots=True)
 class ValidationView:
-    """Can a workflow be executed? `cycles` are paths of ids that end where they begin."""
+    """The result of validating a workflow. Each of `cycles` is a path of step IDs that ends where it starts."""
 
     valid: bool
     problems: tuple[ProblemView, ...]
@@ -222,11 +223,11 @@ class ValidationView:
 
 
 def time_of(ms: int | None) -> str | None:
-    """Unix milliseconds as RFC 3339. Times of one execution share most of their seconds, which are remembered."""
+    """Format Unix milliseconds as RFC 3339. Whole seconds are cached, since an execution's timestamps share many."""
     if ms is None:
         return None
-    seconds, rest = divmod(ms, 1000)
-    return f"{_second(seconds)}.{rest:03}Z"
+    seconds, millis = divmod(ms, 1000)
+    return f"{_second(seconds)}.{millis:03}Z"
 
 
 @lru_cache(maxsize=SECONDS_MAX)
