@@ -1,1 +1,1 @@
-"""Draws plans and runs as text, Graphviz and SVG. Pure functions: a drawing in, a text out."""
+"""Renders plans and runs as text, Graphviz and SVG. All functions are pure: they turn a diagram into a string."""

@@ -1,4 +1,4 @@
-"""The contents of a picture, whatever it was made from: nodes in batches, and edges between them."""
+"""The format-independent diagram model (nodes in batches, and edges), and its Graphviz output."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -9,16 +9,16 @@ from coterie.engine.model import WorkflowSpec
 from coterie_protocols.workflow.model import Plan
 
 BATCHES_MAX: Final = 40
-"""Batches that a picture shows; those in the middle of a longer plan are told as one."""
+"""Maximum number of batches shown. The middle batches of a longer plan are merged into one."""
 
 Edge = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
 class DrawnNode:
-    """A step or job. `detail` says in a word or two what it is; `state` is that of a run, None in a plan.
+    """A step or job. `detail` is a short description. `state` is the state in a run, or None in a plan.
 
-    `stands_for` counts the nodes that were left out in its favour; it is 0 where it is only itself.
+    For a placeholder node, `hidden_count` is the number of nodes that it replaces. Otherwise it is 0.
     """
 
     id: str
@@ -31,7 +31,7 @@ class DrawnNode:
 
 @dataclass(frozen=True, slots=True)
 class Drawing:
-    """Nodes in the order of the plan, and edges as (position of what is needed, position of what needs it)."""
+    """Nodes in plan order, and edges as (index of the dependency, index of the dependent)."""
 
     title: str
     nodes: Sequence[DrawnNode]
@@ -41,73 +41,78 @@ class Drawing:
 def drawing_of_plan(
     spec: WorkflowSpec, order: Sequence[Sequence[int]], states: Mapping[str, str] | None = None
 ) -> Drawing:
-    """Draws a workflow, or a run of it if `states` (by step id) is given. `order` is `ExecutionPlan.order`."""
-    steps, known = spec.steps, states or {}
+    """Build the diagram of a workflow, or of a run if `states` (by step ID) is given.
+
+    `order` is `ExecutionPlan.order`.
+    """
+    steps, state_by_id = spec.steps, states or {}
     positions = list(chain.from_iterable(order))
-    place = {steps[position].id: number for number, position in enumerate(positions)}
-    batch_of = [number for number, batch in enumerate(order) for _ in batch]
+    index_by_id = {steps[position].id: index for index, position in enumerate(positions)}
+    node_batches = [index for index, batch in enumerate(order) for _ in batch]
     nodes = [
-        DrawnNode(step.id, step.name or step.id, step.type, known.get(step.id), batch)
-        for step, batch in zip((steps[position] for position in positions), batch_of, strict=True)
+        DrawnNode(step.id, step.name or step.id, step.type, state_by_id.get(step.id), batch)
+        for step, batch in zip((steps[position] for position in positions), node_batches, strict=True)
     ]
     edges = [
-        (place[need], number)
-        for number, position in enumerate(positions)
+        (index_by_id[need], index)
+        for index, position in enumerate(positions)
         for need in dict.fromkeys(steps[position].needs)
     ]
     return Drawing(spec.name or spec.id, nodes, edges)
 
 
 def drawing_of_actions_plan(plan: Plan, states: Mapping[str, str] | None = None) -> Drawing:
-    """A planned GitHub Actions file: its jobs and matrix cells; with `states` (by task id), a run of it."""
-    known = states or {}
-    place = {job.id: number for number, job in enumerate(plan.jobs)}
-    nodes = [DrawnNode(job.id, job.id, ", ".join(job.labels), known.get(job.id), job.stage) for job in plan.jobs]
-    edges = [(place[need], place[job.id]) for job in plan.jobs for need in job.needs]
+    """Build the diagram of a GitHub Actions plan's jobs and matrix jobs, or of a run if `states` (by task ID) is
+    given.
+    """
+    state_by_id = states or {}
+    index_by_id = {job.id: index for index, job in enumerate(plan.jobs)}
+    nodes = [DrawnNode(job.id, job.id, ", ".join(job.labels), state_by_id.get(job.id), job.stage) for job in plan.jobs]
+    edges = [(index_by_id[need], index_by_id[job.id]) for job in plan.jobs for need in job.needs]
     return Drawing(plan.name, nodes, edges)
 
 
-def collapsed(drawing: Drawing, nodes_max: int) -> Drawing:
-    """The drawing with at most about `nodes_max` nodes; one node in each batch stands for those that are left out.
+def collapsed(diagram: Drawing, nodes_max: int) -> Drawing:
+    """Reduce a diagram to about `nodes_max` nodes, replacing the hidden nodes of each batch with a placeholder.
 
-    Edges of what is left out lead to and from the node that stands for it. O(nodes + edges).
+    Edges of hidden nodes are redirected to the placeholder. Runs in O(nodes + edges).
     """
-    if len(drawing.nodes) <= nodes_max:
-        return drawing
-    shown_batch = _batches_shown(max(node.batch for node in drawing.nodes) + 1)
-    room = max(1, nodes_max // min(BATCHES_MAX, len(set(shown_batch))) - 1)
+    if len(diagram.nodes) <= nodes_max:
+        return diagram
+    shown_batch = _batches_shown(max(node.batch for node in diagram.nodes) + 1)
+    batch_capacity = max(1, nodes_max // min(BATCHES_MAX, len(set(shown_batch))) - 1)
     nodes: list[DrawnNode] = []
-    place: list[int] = []
-    taken: dict[int, int] = {}
-    rest: dict[int, int] = {}
+    new_indexes: list[int] = []
+    shown_counts: dict[int, int] = {}
+    placeholders: dict[int, int] = {}
     sizes: dict[int, int] = {}
-    for node in drawing.nodes:
+    for node in diagram.nodes:
         sizes[shown_batch[node.batch]] = sizes.get(shown_batch[node.batch], 0) + 1
-    middle = next((batch for batch, many in _counts(shown_batch).items() if many > 1), -1)
-    for node in drawing.nodes:
+    middle = next((batch for batch, count in _counts(shown_batch).items() if count > 1), -1)
+    for node in diagram.nodes:
         batch = shown_batch[node.batch]
-        fits = batch != middle and (taken.get(batch, 0) < room or sizes[batch] == room + 1)
+        fits = batch != middle and (shown_counts.get(batch, 0) < batch_capacity or sizes[batch] == batch_capacity + 1)
         if fits:
-            taken[batch] = taken.get(batch, 0) + 1
-            place.append(len(nodes))
+            shown_counts[batch] = shown_counts.get(batch, 0) + 1
+            new_indexes.append(len(nodes))
             nodes.append(DrawnNode(node.id, node.label, node.detail, node.state, batch))
             continue
-        if batch not in rest:
-            rest[batch] = len(nodes)
-            left = sizes[batch] - (0 if batch == middle else room)
-            nodes.append(_stand_in(batch, left, shown_batch.count(batch)))
-        place.append(rest[batch])
-    edges = dict.fromkeys((place[need], place[node]) for need, node in drawing.edges)
-    return Drawing(drawing.title, nodes, [(need, node) for need, node in edges if need != node])
+        if batch not in placeholders:
+            placeholders[batch] = len(nodes)
+            hidden_count = sizes[batch] - (0 if batch == middle else batch_capacity)
+            nodes.append(_stand_in(batch, hidden_count, shown_batch.count(batch)))
+        new_indexes.append(placeholders[batch])
+    edges = dict.fromkeys((new_indexes[need], new_indexes[node]) for need, node in diagram.edges)
+    return Drawing(diagram.title, nodes, [(need, node) for need, node in edges if need != node])
 
 
-def _stand_in(batch: int, left_out: int, batches: int) -> DrawnNode:
-    words = f"… {left_out:,} in {batches:,} batches" if batches > 1 else f"… and {left_out:,} more"
-    return DrawnNode(f"…{batch}", words, "", None, batch, left_out)
+def _stand_in(batch: int, hidden_count: int, batches: int) -> DrawnNode:
+    label = f"… {hidden_count:,} in {batches:,} batches" if batches > 1 else f"… and {hidden_count:,} more"
+    return DrawnNode(f"…{batch}", label, "", None, batch, hidden_count)
 
 
 def _batches_shown(count: int) -> list[int]:
-    """The number under which each batch is shown: a stretch in the middle shares one."""
+    """Return the displayed index of each batch. In a long plan, the middle batches share one index."""
     if count <= BATCHES_MAX:
         return list(range(count))
     head = BATCHES_MAX // 2
@@ -129,17 +134,17 @@ COLOURS: Final = {
 DASHED: Final = frozenset({"skipped", "pending", "cancelled"})
 
 
-def dot(drawing: Drawing) -> str:
-    """A `digraph` whose nodes are named by their ids."""
+def dot(diagram: Drawing) -> str:
+    """Render a diagram as a Graphviz `digraph` whose nodes are named by their IDs."""
     lines = [
-        f"digraph {_quoted(drawing.title)} {{",
+        f"digraph {_quoted(diagram.title)} {{",
         '  graph [rankdir=LR, ranksep=0.6, nodesep=0.25, fontname="sans-serif"];',
         '  node [shape=box, style=rounded, fontname="sans-serif", fontsize=11];',
         "  edge [arrowsize=0.7];",
     ]
-    names = [_quoted(node.id) for node in drawing.nodes]
-    lines += [f"  {name} [{_attributes(node)}];" for name, node in zip(names, drawing.nodes, strict=True)]
-    lines += [f"  {names[need]} -> {names[node]};" for need, node in drawing.edges]
+    names = [_quoted(node.id) for node in diagram.nodes]
+    lines += [f"  {name} [{_attributes(node)}];" for name, node in zip(names, diagram.nodes, strict=True)]
+    lines += [f"  {names[need]} -> {names[node]};" for need, node in diagram.edges]
     return "\n".join([*lines, "}", ""])
 
 
@@ -155,11 +160,11 @@ def _attributes(node: DrawnNode) -> str:
 
 
 def _quoted(name: str) -> str:
-    # In a name only the quote is escaped, but a backslash before the closing quote would escape that: double them all.
+    # Only quotes need escaping in an ID, but a trailing backslash would escape the closing quote, so double them all.
     return '"' + name.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
 
 
 def _escaped(text: str) -> str:
-    """Text in a label, where Graphviz reads backslashes and HTML entities."""
-    plain = "".join(one if one.isprintable() else " " for one in text)
+    """Escape text for a label, in which Graphviz interprets backslashes and HTML entities."""
+    plain = "".join(char if char.isprintable() else " " for char in text)
     return plain.replace("&", "&amp;").replace("\\", "\\\\").replace('"', '\\"')

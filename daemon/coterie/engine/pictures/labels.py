@@ -1,4 +1,4 @@
-"""Names, times, states and colours in pictures: signs beside words, so that no meaning is in a colour alone."""
+"""Labels, durations, state icons and colors for diagrams. States have icons, so color is never the only cue."""
 
 import unicodedata
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ CHARS_LOOKED_AT_MAX: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class Sign:
-    """The sign of a state: a character, the same in ASCII, and a path in SVG around (0, 0), 10 wide."""
+    """The icon of a state: a Unicode character, an ASCII fallback, and an SVG path 10 units wide around (0, 0)."""
 
     text: str
     ascii: str
@@ -39,47 +39,47 @@ PLAIN: Final = _RING
 
 
 def sign_of(state: str | None) -> Sign:
-    """The sign of a state; a plain node's where there is none."""
+    """Return the icon of a state, or the default icon if `state` is None."""
     return PLAIN if state is None else SIGNS.get(state, UNKNOWN)
 
 
 def printable(text: str) -> str:
-    """The text on one line, without what could command a terminal or is not allowed in XML."""
-    cut = text[:CHARS_LOOKED_AT_MAX]
-    return "".join(one if one.isprintable() else " " if one.isspace() else "�" for one in cut)
+    """Return the text on one line, without terminal control characters or characters that are invalid in XML."""
+    truncated = text[:CHARS_LOOKED_AT_MAX]
+    return "".join(char if char.isprintable() else " " if char.isspace() else "�" for char in truncated)
 
 
 def cells(text: str) -> int:
-    """The columns that a text takes in a terminal."""
+    """Return the width of the text in terminal columns."""
     return len(text) if text.isascii() else sum(map(_cells, text))
 
 
-def _cells(one: str) -> int:
-    if unicodedata.combining(one):
+def _cells(char: str) -> int:
+    if unicodedata.combining(char):
         return 0
-    return 2 if unicodedata.east_asian_width(one) in "WF" else 1
+    return 2 if unicodedata.east_asian_width(char) in "WF" else 1
 
 
 def cut(text: str, width: int, ellipsis: str = "…") -> str:
-    """The text in at most `width` columns, with an ellipsis for what is left out."""
+    """Truncate the text to at most `width` columns, marking the truncation with an ellipsis."""
     if cells(text) <= width:
         return text
-    left, kept = width - cells(ellipsis), ""
-    for one in text:
-        left -= _cells(one)
-        if left < 0:
+    remaining, prefix = width - cells(ellipsis), ""
+    for char in text:
+        remaining -= _cells(char)
+        if remaining < 0:
             break
-        kept += one
-    return kept + ellipsis if width >= cells(ellipsis) else "." * width
+        prefix += char
+    return prefix + ellipsis if width >= cells(ellipsis) else "." * width
 
 
 def padded(text: str, width: int) -> str:
-    """The text with blanks up to `width` columns."""
+    """Pad the text with spaces to `width` columns."""
     return text + " " * (width - cells(text))
 
 
 def duration(ms: float) -> str:
-    """A time for people: `340 ms`, `2.5 s`, `1m 20s`, `3h 05m`."""
+    """Format a duration, for example `340 ms`, `2.5 s`, `1m 20s` or `3h 05m`."""
     if ms < 999.5:
         return f"{ms:.0f} ms"
     if ms < 59_950:
@@ -124,6 +124,6 @@ DOCUMENT_STYLE: Final = "".join(
         ".state-skipped rect,.state-pending rect,.more rect{stroke-dasharray:4 3}",
         ".on-bar{fill:none;stroke:var(--page);stroke-width:2;stroke-linecap:round}",
         ".bar{fill:var(--mark)}.wait{fill:var(--mark);fill-opacity:.25}.grid{stroke:var(--line);stroke-opacity:.3}",
-        *(f".state-{state}{{--mark:var(--{colour})}}" for state, colour in _STATES.items()),
+        *(f".state-{state}{{--mark:var(--{color})}}" for state, color in _STATES.items()),
     ]
 )

@@ -1,8 +1,8 @@
-"""A plan or a run as one SVG file: no script, nothing from elsewhere, readable by day and by night.
+"""Renders a plan or run as a self-contained SVG file with no scripts, in light and dark themes.
 
-Nodes stand in layers: in an order with few crossings (K. Sugiyama, S. Tagawa, M. Toda, "Methods for visual
-understanding of hierarchical system structures", 1981: barycenters), then at places with straight edges (a
-least-squares fit in that order by pooling adjacent violators).
+Nodes are arranged in layers. The barycenter heuristic orders each layer to reduce edge crossings (K. Sugiyama, S.
+Tagawa, M. Toda, "Methods for visual understanding of hierarchical system structures", 1981). A least-squares fit that
+preserves this order (pool adjacent violators) then straightens the edges.
 """
 
 from collections.abc import Sequence
@@ -25,85 +25,85 @@ LABEL_CHARS: Final = 20
 DETAIL_CHARS: Final = 26
 SWEEPS: Final = 8
 BENDS_MAX: Final = 3000
-"""Points at which long edges pass the layers between their ends; beyond, edges run straight."""
+"""Maximum number of bend points at which long edges cross intermediate layers. Above this, edges have no bends."""
 
 
-def svg(drawing: Drawing) -> str:
-    """The drawing, its layers from left to right. Over 200 nodes it says how many it leaves out."""
-    small = collapsed(drawing, NODES_MAX)
-    found = layout(small)
+def svg(diagram: Drawing) -> str:
+    """Render a diagram with its layers from left to right. Above 200 nodes, report how many are hidden."""
+    visible = collapsed(diagram, NODES_MAX)
+    diagram_layout = layout(visible)
     boxes = [
-        (MARGIN + node.batch * LAYER_STEP, HEADING + MARGIN + found.places[place] * PLACE_STEP)
-        for place, node in enumerate(small.nodes)
+        (MARGIN + node.batch * LAYER_STEP, HEADING + MARGIN + diagram_layout.places[index] * PLACE_STEP)
+        for index, node in enumerate(visible.nodes)
     ]
-    width = 2 * MARGIN + max(found.layers - 1, 0) * LAYER_STEP + NODE_WIDTH
-    height = HEADING + 2 * MARGIN + max(found.places, default=0.0) * PLACE_STEP + NODE_HEIGHT
+    width = 2 * MARGIN + max(diagram_layout.layers - 1, 0) * LAYER_STEP + NODE_WIDTH
+    height = HEADING + 2 * MARGIN + max(diagram_layout.places, default=0.0) * PLACE_STEP + NODE_HEIGHT
     parts = [
-        *_head(drawing, small, width, height),
+        *_head(diagram, visible, width, height),
         '<g class="edges">',
-        *(_edge(path) for path in found.paths),
+        *(_edge(path) for path in diagram_layout.paths),
         "</g>",
-        *(_node(node, x, y) for node, (x, y) in zip(small.nodes, boxes, strict=True)),
+        *(_node(node, x, y) for node, (x, y) in zip(visible.nodes, boxes, strict=True)),
         "</svg>",
     ]
     return "\n".join(parts) + "\n"
 
 
-def _head(drawing: Drawing, small: Drawing, width: float, height: float) -> list[str]:
-    title = escape(printable(drawing.title))
-    left_out = sum(node.stands_for for node in small.nodes)
-    counted = f"{len(drawing.nodes):,} steps, {len(drawing.edges):,} needs"
-    told = f"{counted}; {left_out:,} steps are not shown" if left_out else counted
+def _head(diagram: Drawing, visible: Drawing, width: float, height: float) -> list[str]:
+    title = escape(printable(diagram.title))
+    hidden_count = sum(node.stands_for for node in visible.nodes)
+    totals = f"{len(diagram.nodes):,} steps, {len(diagram.edges):,} dependencies"
+    summary = f"{totals}; {hidden_count:,} steps are not shown" if hidden_count else totals
     return [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width:g} {height:.0f}" width="{width:g}"'
         f' height="{height:.0f}" role="img" aria-labelledby="title desc">',
         f'<title id="title">{title}</title>',
-        f'<desc id="desc">Steps from left to right: {told}. Lines lead from a step to those that need it.</desc>',
+        f'<desc id="desc">Steps from left to right: {summary}. Lines connect each step to its dependents.</desc>',
         f"<style>{DOCUMENT_STYLE}</style>",
         '<rect class="page" width="100%" height="100%"/>',
-        f'<text class="heading" x="{MARGIN}" y="30">{title}<tspan class="quiet" dx="12">{told}</tspan></text>',
+        f'<text class="heading" x="{MARGIN}" y="30">{title}<tspan class="quiet" dx="12">{summary}</tspan></text>',
     ]
 
 
 def _edge(path: Sequence[tuple[int, float]]) -> str:
-    """Draws a line from the right side of a box to the left side of another, level through each bend between."""
-    (layer, place), *rest = path
-    x, y = MARGIN + layer * LAYER_STEP + NODE_WIDTH, _middle(place)
-    drawn = [f"M{x} {y:.1f}"]
-    for number, (layer, place) in enumerate(rest):
-        to_x, to_y = MARGIN + layer * LAYER_STEP, _middle(place)
+    """Render an edge from the right side of one box to the left side of another, horizontal through each bend."""
+    (layer, row), *remaining = path
+    x, y = MARGIN + layer * LAYER_STEP + NODE_WIDTH, _middle(row)
+    commands = [f"M{x} {y:.1f}"]
+    for index, (layer, row) in enumerate(remaining):
+        to_x, to_y = MARGIN + layer * LAYER_STEP, _middle(row)
         half = (to_x - x) / 2
-        drawn.append(f"C{x + half:g} {y:.1f} {to_x - half:g} {to_y:.1f} {to_x} {to_y:.1f}")
+        commands.append(f"C{x + half:g} {y:.1f} {to_x - half:g} {to_y:.1f} {to_x} {to_y:.1f}")
         x, y = to_x, to_y
-        if number < len(rest) - 1:
+        if index < len(remaining) - 1:
             x += NODE_WIDTH
-            drawn.append(f"H{x}")
-    return f'<path d="{"".join(drawn)}"/>'
+            commands.append(f"H{x}")
+    return f'<path d="{"".join(commands)}"/>'
 
 
-def _middle(place: float) -> float:
-    return HEADING + MARGIN + place * PLACE_STEP + NODE_HEIGHT / 2
+def _middle(row: float) -> float:
+    return HEADING + MARGIN + row * PLACE_STEP + NODE_HEIGHT / 2
 
 
 def _node(node: DrawnNode, x: float, y: float) -> str:
     label, detail = printable(node.label), printable(node.detail)
     state = printable(node.state or "")
-    below = " · ".join(filter(None, (detail, state)))
+    note = " · ".join(filter(None, (detail, state)))
     kind = "more" if node.stands_for else f"state-{state}" if state.isalpha() and state.isascii() else "plan"
-    told = escape(", ".join(filter(None, (printable(node.id), detail, state))))
-    sign, filled = sign_of(node.state).path, " filled" if sign_of(node.state).filled else ""
-    mark = f'<path class="sign{filled}" transform="translate(16 16)" d="{sign}"/>' if node.state else ""
+    tooltip = escape(", ".join(filter(None, (printable(node.id), detail, state))))
+    icon_path, filled = sign_of(node.state).path, " filled" if sign_of(node.state).filled else ""
+    mark = f'<path class="sign{filled}" transform="translate(16 16)" d="{icon_path}"/>' if node.state else ""
     left = 28 if node.state else 12
-    drawn = [
-        f'<g class="node {kind}" transform="translate({x:g} {y:.1f})"><title>{told}</title>',
+    elements = [
+        f'<g class="node {kind}" transform="translate({x:g} {y:.1f})"><title>{tooltip}</title>',
         f'<rect width="{NODE_WIDTH}" height="{NODE_HEIGHT}" rx="6"/>{mark}',
-        f'<text x="{left}" y="{20 if below else 27}">{escape(cut(label, LABEL_CHARS - bool(node.state) * 2))}</text>',
+        f'<text x="{left}" y="{20 if note else 27}">{escape(cut(label, LABEL_CHARS - bool(node.state) * 2))}</text>',
     ]
-    if below:
-        drawn.append(
-            f'<text class="quiet" x="{left}" y="35">{escape(cut(below, DETAIL_CHARS - bool(state) * 2))}</text>'
+    if note:
+        elements.append(
+            f'<text class="quiet" x="{left}" y="35">{escape(cut(note, DETAIL_CHARS - bool(state) * 2))}</text>'
         )
-    return "".join([*drawn, "</g>"])
+    return "".join([*elements, "</g>"])
 
 
 Neighbours = list[list[int]]
@@ -111,9 +111,9 @@ Neighbours = list[list[int]]
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Places across the layers, in units of one node. The first places are those of the nodes, then come bends.
+    """The row of each point, in units of one node. `rows` lists the nodes first, then the bend points.
 
-    `paths` holds, for each edge of the drawing, the points that it runs through: (layer, place).
+    `paths` holds the (layer, row) points of each edge of the diagram.
     """
 
     layers: int
@@ -121,49 +121,49 @@ class Layout:
     paths: Sequence[Sequence[tuple[int, float]]]
 
 
-def layout(drawing: Drawing) -> Layout:
-    """Places the nodes of a drawing whose edges lead from lower batches to higher ones."""
-    layer_of = [node.batch for node in drawing.nodes]
-    spans = sum(layer_of[node] - layer_of[need] - 1 for need, node in drawing.edges)
-    runs: list[list[int]] = []
-    for need, node in drawing.edges:
-        run = [need]
+def layout(diagram: Drawing) -> Layout:
+    """Lay out a diagram whose edges lead from lower batches to higher ones."""
+    point_layers = [node.batch for node in diagram.nodes]
+    spans = sum(point_layers[node] - point_layers[need] - 1 for need, node in diagram.edges)
+    routes: list[list[int]] = []
+    for need, node in diagram.edges:
+        route = [need]
         if spans <= BENDS_MAX:
-            for layer in range(layer_of[need] + 1, layer_of[node]):
-                run.append(len(layer_of))
-                layer_of.append(layer)
-        runs.append([*run, node])
-    layers: list[list[int]] = [[] for _ in range(max(layer_of, default=-1) + 1)]
-    for point, layer in enumerate(layer_of):
+            for layer in range(point_layers[need] + 1, point_layers[node]):
+                route.append(len(point_layers))
+                point_layers.append(layer)
+        routes.append([*route, node])
+    layers: list[list[int]] = [[] for _ in range(max(point_layers, default=-1) + 1)]
+    for point, layer in enumerate(point_layers):
         layers[layer].append(point)
-    before, after = _neighbours(len(layer_of), runs)
+    before, after = _neighbours(len(point_layers), routes)
     _order(layers, before, after)
-    places = _places(layers, before, after, len(drawing.nodes))
-    paths = [[(layer_of[point], places[point]) for point in run] for run in runs]
-    return Layout(len(layers), places, paths)
+    rows = _places(layers, before, after, len(diagram.nodes))
+    paths = [[(point_layers[point], rows[point]) for point in route] for route in routes]
+    return Layout(len(layers), rows, paths)
 
 
-def _neighbours(count: int, runs: Sequence[Sequence[int]]) -> tuple[Neighbours, Neighbours]:
+def _neighbours(count: int, routes: Sequence[Sequence[int]]) -> tuple[Neighbours, Neighbours]:
     before: Neighbours = [[] for _ in range(count)]
     after: Neighbours = [[] for _ in range(count)]
-    for run in runs:
-        for left, right in pairwise(run):
+    for route in routes:
+        for left, right in pairwise(route):
             after[left].append(right)
             before[right].append(left)
     return before, after
 
 
 def _order(layers: list[list[int]], before: Neighbours, after: Neighbours) -> None:
-    """Sorts each layer by the mean rank of neighbours, there and back; keeps the order with the fewest crossings."""
+    """Sort each layer by the mean rank of its neighbors in alternating sweeps; keep the order with fewest crossings."""
     rank = [0.0] * len(before)
     for layer in layers:
         _rank(layer, rank)
     best, fewest = [list(layer) for layer in layers], _crossings(layers, after, rank)
     for sweep in range(SWEEPS):
-        neighbours, todo = (before, layers) if sweep % 2 == 0 else (after, layers[::-1])
-        for layer in todo:
-            wanted = {point: _mean(neighbours[point], rank, rank[point]) for point in layer}
-            layer.sort(key=lambda point: wanted[point])
+        neighbors, ordered_layers = (before, layers) if sweep % 2 == 0 else (after, layers[::-1])
+        for layer in ordered_layers:
+            targets = {point: _mean(neighbors[point], rank, rank[point]) for point in layer}
+            layer.sort(key=lambda point: targets[point])
             _rank(layer, rank)
         crossings = _crossings(layers, after, rank)
         if crossings < fewest:
@@ -173,60 +173,60 @@ def _order(layers: list[list[int]], before: Neighbours, after: Neighbours) -> No
 
 
 def _rank(layer: Sequence[int], rank: list[float]) -> None:
-    for place, point in enumerate(layer):
-        rank[point] = float(place)
+    for index, point in enumerate(layer):
+        rank[point] = float(index)
 
 
-def _mean(points: Sequence[int], value: Sequence[float], otherwise: float) -> float:
-    return sum(value[point] for point in points) / len(points) if points else otherwise
+def _mean(points: Sequence[int], values: Sequence[float], default: float) -> float:
+    return sum(values[point] for point in points) / len(points) if points else default
 
 
 def _crossings(layers: Sequence[Sequence[int]], after: Neighbours, rank: Sequence[float]) -> int:
-    """Pairs of edges between neighbouring layers that cross, counted as inversions with a binary indexed tree."""
+    """Count edge crossings between adjacent layers, as inversions, using a binary indexed tree."""
     total = 0
     for layer in layers:
         ends = [int(end) for point in layer for end in sorted(rank[other] for other in after[point])]
         tree = [0] * (max(ends, default=-1) + 2)
-        for seen, end in enumerate(ends):
-            at, not_after = end + 1, 0
-            while at:
-                not_after += tree[at]
-                at &= at - 1
-            total += seen - not_after
-            at = end + 1
-            while at < len(tree):
-                tree[at] += 1
-                at += at & -at
+        for processed, end in enumerate(ends):
+            index, not_after = end + 1, 0
+            while index:
+                not_after += tree[index]
+                index &= index - 1
+            total += processed - not_after
+            index = end + 1
+            while index < len(tree):
+                tree[index] += 1
+                index += index & -index
     return total
 
 
 def _places(layers: Sequence[Sequence[int]], before: Neighbours, after: Neighbours, nodes: int) -> list[float]:
-    """Moves points towards the middle of their neighbours, a whole unit from the next node and half from a bend."""
-    places = [0.0] * len(before)
+    """Move each point toward the mean of its neighbors, keeping a gap of 1 between nodes and 0.6 next to a bend."""
+    rows = [0.0] * len(before)
     for layer in layers:
-        for place, point in enumerate(layer):
-            places[point] = place - (len(layer) - 1) / 2
+        for row, point in enumerate(layer):
+            rows[point] = row - (len(layer) - 1) / 2
     for sweep in range(SWEEPS):
-        neighbours, todo = (before, layers) if sweep % 2 == 0 else (after, layers[::-1])
-        for layer in todo:
-            _settle(layer, [_mean(neighbours[point], places, places[point]) for point in layer], places, nodes)
-    least = min(places, default=0.0)
-    return [place - least for place in places]
+        neighbors, ordered_layers = (before, layers) if sweep % 2 == 0 else (after, layers[::-1])
+        for layer in ordered_layers:
+            _settle(layer, [_mean(neighbors[point], rows, rows[point]) for point in layer], rows, nodes)
+    top_row = min(rows, default=0.0)
+    return [row - top_row for row in rows]
 
 
-def _settle(layer: Sequence[int], wanted: Sequence[float], places: list[float], nodes: int) -> None:
-    """The places nearest to `wanted` (least squares) that keep the order and the distances."""
+def _settle(layer: Sequence[int], targets: Sequence[float], rows: list[float], nodes: int) -> None:
+    """Assign the rows closest to `targets` (least squares) that preserve the order and the minimum gaps."""
     offsets: list[float] = []
-    for number, point in enumerate(layer):
-        gap = 0.0 if not number else 1.0 if point < nodes and layer[number - 1] < nodes else 0.6
+    for index, point in enumerate(layer):
+        gap = 0.0 if not index else 1.0 if point < nodes and layer[index - 1] < nodes else 0.6
         offsets.append((offsets[-1] if offsets else 0.0) + gap)
     pools: list[tuple[float, int]] = []
-    for want, offset in zip(wanted, offsets, strict=True):
-        total, size = want - offset, 1
+    for target, offset in zip(targets, offsets, strict=True):
+        total, size = target - offset, 1
         while pools and pools[-1][0] / pools[-1][1] > total / size:
             total, size = total + pools[-1][0], size + pools[-1][1]
             pools.pop()
         pools.append((total, size))
     settled = [total / size for total, size in pools for _ in range(size)]
     for point, offset, base in zip(layer, offsets, settled, strict=True):
-        places[point] = base + offset
+        rows[point] = base + offset

@@ -1,1 +1,1 @@
-"""Makes the plan of a workflow: its document, its problems, batches, cycles and critical path. Starts nothing."""
+"""Parses, validates and plans workflows: errors, cycles, batches and the critical path. Runs nothing."""

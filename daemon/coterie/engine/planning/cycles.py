@@ -1,106 +1,106 @@
-"""Finds the circles in a graph that is to have none. Nodes are ints, edges lead from a node to what it needs."""
+"""Finds cycles in a dependency graph. Nodes are integers, and edges lead from a node to its dependencies."""
 
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 SEARCH_EDGES_MAX: Final = 2_000_000
-"""Edges that the search for shorter cycles looks at in one component; what it found by then is told."""
+"""Number of edges to visit per component in the search for shorter cycles before settling for the best so far."""
 
 Needs = Mapping[int, Sequence[int]]
 
 
 def cycles(needs: Needs) -> list[tuple[int, ...]]:
-    """One shortest cycle of every strongly connected component, as (a, b, c, a) from its least node, in that order.
+    """Return a shortest cycle of each strongly connected component, sorted, as (a, b, c, a) from its smallest node.
 
-    Edges to nodes that are no keys are not followed. Shortest is meant up to SEARCH_EDGES_MAX. O(nodes + edges) and the
-    search. Source of the components: R. Tarjan, "Depth-first search and linear graph algorithms", 1972, without
-    recursion.
+    Edges to nodes that are not keys of `needs` are ignored. A cycle may not be the shortest if the search exceeds
+    SEARCH_EDGES_MAX. Runs in O(nodes + edges), plus that search. Components are found with an iterative version of R.
+    Tarjan, "Depth-first search and linear graph algorithms", 1972.
     """
-    found = [_from_least(_shortest(component, needs)) for component in components(needs)]
-    return sorted(found)
+    shortest_cycles = [_from_least(_shortest(component, needs)) for component in components(needs)]
+    return sorted(shortest_cycles)
 
 
 def components(needs: Needs) -> list[list[int]]:
-    """The strongly connected components that hold a cycle: of two nodes or more, or of one that needs itself."""
-    number: dict[int, int] = {}
+    """Return the strongly connected components that contain a cycle: two or more nodes, or one with a self-loop."""
+    index: dict[int, int] = {}
     low: dict[int, int] = {}
-    open_nodes: list[int] = []
-    is_open: set[int] = set()
-    found: list[list[int]] = []
+    stack: list[int] = []
+    on_stack: set[int] = set()
+    cyclic: list[list[int]] = []
     for root in needs:
-        if root in number:
+        if root in index:
             continue
-        number[root] = low[root] = len(number)
-        open_nodes.append(root)
-        is_open.add(root)
+        index[root] = low[root] = len(index)
+        stack.append(root)
+        on_stack.add(root)
         path = [(root, iter(needs[root]))]
         while path:
-            node, rest = path[-1]
-            for need in rest:
+            node, remaining_needs = path[-1]
+            for need in remaining_needs:
                 if need not in needs:
                     continue
-                if need not in number:
-                    number[need] = low[need] = len(number)
-                    open_nodes.append(need)
-                    is_open.add(need)
+                if need not in index:
+                    index[need] = low[need] = len(index)
+                    stack.append(need)
+                    on_stack.add(need)
                     path.append((need, iter(needs[need])))
                     break
-                if need in is_open:
-                    low[node] = min(low[node], number[need])
+                if need in on_stack:
+                    low[node] = min(low[node], index[need])
             else:
                 path.pop()
                 if path:
                     low[path[-1][0]] = min(low[path[-1][0]], low[node])
-                if low[node] == number[node]:
-                    component = _closed(node, open_nodes, is_open)
+                if low[node] == index[node]:
+                    component = _closed(node, stack, on_stack)
                     if len(component) > 1 or node in needs[node]:
-                        found.append(component)
-    return found
+                        cyclic.append(component)
+    return cyclic
 
 
-def _closed(root: int, open_nodes: list[int], is_open: set[int]) -> list[int]:
+def _closed(root: int, stack: list[int], on_stack: set[int]) -> list[int]:
     component: list[int] = []
     while not component or component[-1] != root:
-        component.append(open_nodes.pop())
-        is_open.discard(component[-1])
+        component.append(stack.pop())
+        on_stack.discard(component[-1])
     return component
 
 
 def _shortest(component: list[int], needs: Needs) -> list[int]:
-    """The nodes of a shortest cycle, by breadth-first searches that give up at the length of the best so far."""
-    among = set(component)
+    """Return the nodes of a shortest cycle, using breadth-first searches bounded by the best length so far."""
+    candidates = set(component)
     best: list[int] = []
-    left = SEARCH_EDGES_MAX
+    edge_budget = SEARCH_EDGES_MAX
     for start in sorted(component):
-        cycle, looked = _through(start, among, needs, len(best) or len(component) + 1)
-        left -= looked
+        cycle, edges_visited = _through(start, candidates, needs, len(best) or len(component) + 1)
+        edge_budget -= edges_visited
         best = cycle or best
-        if len(best) == 1 or left <= 0:
+        if len(best) == 1 or edge_budget <= 0:
             break
-        # Every cycle through this node is at least as long as the best: the others need not go through it.
-        among.discard(start)
+        # No cycle through this node is shorter than the best, so later searches can exclude it.
+        candidates.discard(start)
     return best
 
 
-def _through(start: int, among: set[int], needs: Needs, limit: int) -> tuple[list[int], int]:
-    """The shortest cycle through `start` of fewer than `limit` nodes, or none; and how many edges were looked at."""
+def _through(start: int, candidates: set[int], needs: Needs, limit: int) -> tuple[list[int], int]:
+    """Return the shortest cycle through `start` with fewer than `limit` nodes (or []), and the edges visited."""
     came_from = {start: start}
     depth = {start: 1}
-    waiting, looked = deque([start]), 0
-    while waiting:
-        node = waiting.popleft()
+    queue, edges_visited = deque([start]), 0
+    while queue:
+        node = queue.popleft()
         if depth[node] >= limit:
             break
         for need in needs[node]:
-            looked += 1
+            edges_visited += 1
             if need == start:
-                return _path(start, node, came_from), looked
-            if need in among and need not in came_from:
+                return _path(start, node, came_from), edges_visited
+            if need in candidates and need not in came_from:
                 came_from[need] = node
                 depth[need] = depth[node] + 1
-                waiting.append(need)
-    return [], looked
+                queue.append(need)
+    return [], edges_visited
 
 
 def _path(start: int, end: int, came_from: Mapping[int, int]) -> list[int]:

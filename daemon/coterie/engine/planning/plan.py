@@ -1,4 +1,4 @@
-"""Plans a workflow: what is wrong with it, all at once, or in what order its steps can run."""
+"""Validates a workflow, reporting all problems together, and computes the order in which its steps can run."""
 
 from array import array
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -15,24 +15,24 @@ from coterie.engine.planning.spec_values import InvalidSpec, SpecProblem, are_id
 from coterie_protocols.workflow.garbage_collection import collection_paused
 
 Batch = Sequence[int]
-"""Positions of steps in their workflow, ascending."""
+"""Positions of steps in their workflow, in ascending order."""
 
 SCHEMA: Final = "coterie.execution-plan/1"
 
 
 @dataclass(frozen=True, slots=True)
 class Edges:
-    """The steps that need each step, by position, and how many it needs. A need named twice counts twice."""
+    """The dependents and the dependency count of each step, by position. Duplicate dependencies count twice."""
 
     dependents: list[list[int]]
     counts: list[int]
 
 
 def edges_of(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
-    """The edges between steps with these needs and `ids`, in the same order. Raises KeyError for a need that is no id.
+    """Build the edges between steps from parallel lists of needs and IDs. Raise KeyError for an unknown need.
 
-    The lists are found by name and then, as a dict keeps its order, by position: each name is looked up once, which
-    is most of what planning costs. An id that is there twice has one list.
+    Name lookups dominate the cost of planning, so each name is looked up only once: the lists are built by name, and
+    the order of the dict then gives their positions. Duplicate IDs share one list.
     """
     dependents: dict[str, list[int]] = {id_: [] for id_ in ids}
     for step, names in enumerate(needs):
@@ -42,30 +42,30 @@ def edges_of(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
 
 
 def batches_of(edges: Edges) -> list[Batch]:
-    """Steps by the length of the longest chain of needs before them. O(steps + needs).
+    """Group steps by the length of their longest chain of dependencies. Runs in O(steps + needs).
 
-    Steps on a circle, and those that wait for one, are in no batch.
-    Source: A. B. Kahn, "Topological sorting of large networks", 1962.
+    Steps that are in a cycle, or depend on one, are left out. Source: A. B. Kahn, "Topological sorting of large
+    networks", 1962.
     """
     dependents, missing = edges.dependents, edges.counts.copy()
-    ready = [step for step, left in enumerate(missing) if not left]
+    ready = [step for step, remaining in enumerate(missing) if not remaining]
     batches: list[Batch] = []
     while ready:
         batches.append(array("i", ready))
-        following: list[int] = []
+        next_batch: list[int] = []
         for step in ready:
             for dependent in dependents[step]:
-                left = missing[dependent] = missing[dependent] - 1
-                if not left:
-                    following.append(dependent)
-        following.sort()
-        ready = following
+                remaining = missing[dependent] = missing[dependent] - 1
+                if not remaining:
+                    next_batch.append(dependent)
+        next_batch.sort()
+        ready = next_batch
     return batches
 
 
 @dataclass(frozen=True, slots=True)
 class WidestBatch:
-    """The batch with the most steps: its place (from 0) and how many they are."""
+    """The batch with the most steps: its zero-based index and its number of steps."""
 
     batch: int
     steps: int
@@ -73,7 +73,14 @@ class WidestBatch:
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """The estimated duration of a run, in seconds: step after step; with room for all; with so many `workers`."""
+    """The estimated duration of a run, in seconds.
+
+    Attributes:
+        workers: Number of steps assumed to run at the same time.
+        sequential_s: Duration if steps run one at a time.
+        critical_s: Duration with unlimited parallelism, which is the length of the critical path.
+        elapsed_s: Duration with `workers` parallel steps.
+    """
 
     workers: int
     sequential_s: float
@@ -83,9 +90,15 @@ class Estimate:
 
 @dataclass(frozen=True, slots=True)
 class ExecutionPlan:
-    """A workflow that can run. It holds its steps and their positions in batches; all else is worked out when asked.
+    """A validated workflow and the order in which its steps can run. `str(plan)` renders it as a text diagram.
 
-    Batches are for people: a step starts when what it needs has ended, and waits for no batch.
+    Batches are only a visual aid. A step starts as soon as its dependencies have finished, without waiting for the rest
+    of their batch. The properties are computed on demand.
+
+    Attributes:
+        spec: The planned workflow.
+        order: The batches, as positions in `spec.steps`.
+        estimates: Expected duration of each step in seconds, by step ID, or None if unknown.
     """
 
     spec: WorkflowSpec
@@ -101,13 +114,13 @@ class ExecutionPlan:
 
     @property
     def batches(self) -> tuple[tuple[str, ...], ...]:
-        """The ids, by the length of the longest chain of needs before them; in a batch in the order of the workflow."""
+        """The step IDs, grouped by the length of their longest dependency chain, in workflow order within a batch."""
         steps = self.spec.steps
         return tuple(tuple([steps[position].id for position in batch]) for batch in self.order)
 
     @property
     def widest(self) -> WidestBatch:
-        """The first of the batches with the most steps."""
+        """The index and size of the batch with the most steps. If several tie, the first is used."""
         sizes = [len(batch) for batch in self.order]
         size = max(sizes, default=0)
         return WidestBatch(sizes.index(size) if sizes else 0, size)
@@ -119,12 +132,15 @@ class ExecutionPlan:
 
     @property
     def edges(self) -> int:
-        """The number of needs; one that a step names twice is one."""
+        """The number of dependencies. A dependency that a step lists twice counts once."""
         return sum(len(set(step.needs)) if len(step.needs) > 1 else len(step.needs) for step in self.spec.steps)
 
     @property
     def plan_hash(self) -> str:
-        """The name of the plan: see `model.plan_hash`. Raises InvalidSpec where a config is no JSON."""
+        """The SHA-256 hex digest of the workflow's canonical JSON, which identifies the plan.
+
+        Raises InvalidSpec if a step's configuration is not valid JSON.
+        """
         import hashlib
 
         if "hash" not in self._known:
@@ -133,24 +149,30 @@ class ExecutionPlan:
 
     @property
     def critical_path(self) -> tuple[str, ...]:
-        """The chain of needs that takes longest, by `estimates` where there are any, else by the number of steps."""
+        """The step IDs of the longest dependency chain: by `estimates` if available, otherwise by number of steps."""
         return tuple(self.spec.steps[position].id for position in self._critical()[0])
 
     def estimated_s(self, workers: int) -> Estimate | None:
-        """Estimates a run with so many steps at a time; None without `estimates`. Steps without one count 0.
+        """Estimate the duration of a run with at most `workers` parallel steps.
 
-        Steps start in the order of the workflow as soon as they can: at most (2 - 1/workers) times the best possible.
-        Source: R. L. Graham, "Bounds on multiprocessing timing anomalies", 1969.
+        Return None if the plan has no `estimates`. Steps without an estimate count as 0 seconds. Raise ValueError if
+        `workers` is less than 1.
+
+        The simulation starts ready steps in workflow order, which takes at most (2 - 1/workers) times as long as the
+        optimal schedule. Source: R. L. Graham, "Bounds on multiprocessing timing anomalies", 1969.
         """
         if self.estimates is None:
             return None
         if workers < 1:
-            raise ValueError("at least one worker is needed")
+            raise ValueError("workers must be at least 1")
         costs = self._costs()
         return Estimate(workers, sum(costs), self._critical()[1], _elapsed(costs, self._edges(), workers))
 
     def to_json(self, workers: int = 1) -> dict[str, Json]:
-        """The plan for scripts; keys are only added. `workers` is what its estimate is for."""
+        """Return the plan as a JSON object with the schema `coterie.execution-plan/1`.
+
+        Later versions only add keys. If the plan has `estimates`, the `estimate` key assumes `workers` parallel steps.
+        """
         widest, estimate = self.widest, self.estimated_s(workers)
         document: dict[str, Json] = {
             "schema": SCHEMA,
@@ -186,8 +208,8 @@ class ExecutionPlan:
     def _critical(self) -> tuple[list[int], float]:
         if "critical" not in self._known:
             self._known["critical"] = _longest(self._costs(), self._edges().dependents, self.order)
-        found: tuple[list[int], float] = self._known["critical"]
-        return found
+        critical: tuple[list[int], float] = self._known["critical"]
+        return critical
 
 
 def make_plan(
@@ -198,11 +220,14 @@ def make_plan(
     estimates: Mapping[str, float] | None = None,
     file: str = "",
 ) -> ExecutionPlan:
-    """The plan of a workflow. Raises InvalidSpec (an InvalidWorkflow) with every problem at once.
+    """Validate and plan a workflow. Raise InvalidSpec (an InvalidWorkflow), listing all problems, if it is invalid.
 
-    `known_types` are the step types that can be carried out (None: any). `check_step` says in sentences what is wrong
-    with the `config` of a step; it is asked for compensations too. `estimates` are seconds by step id. `file` stands
-    before the line in messages.
+    Args:
+        spec: The workflow.
+        known_types: The available step types, or None to allow any.
+        check_step: Returns error messages for a step's `config`. It is also called for compensations.
+        estimates: Expected durations in seconds, by step ID.
+        file: The file name that precedes the line number in error messages.
     """
     problems = checks.head_problems(spec)
     with collection_paused():
@@ -237,7 +262,7 @@ def _planned(spec: WorkflowSpec, problems: list[SpecProblem], known_types: Colle
 
 
 def _index(ids: Sequence[str]) -> dict[str, int]:
-    """The first position of each id."""
+    """Map each ID to its first position."""
     return dict(zip(reversed(ids), range(len(ids) - 1, -1, -1), strict=True))
 
 
@@ -247,48 +272,48 @@ def _edges(
     try:
         return edges_of(needs, ids)
     except KeyError:
-        known = set(ids)
-        problems += checks.unknown_need_problems(steps, known)
-        return edges_of([[need for need in each if need in known] for each in needs], ids)
+        id_set = set(ids)
+        problems += checks.unknown_need_problems(steps, id_set)
+        return edges_of([[need for need in step_needs if need in id_set] for step_needs in needs], ids)
 
 
 def _of_first(ids: Sequence[str], edges: Edges) -> Edges:
-    """Lets the first of several steps with one id stand for all: so cycles are found none the less."""
-    first, found = _index(ids), iter(edges.dependents)
-    return Edges([next(found) if first[id_] == place else [] for place, id_ in enumerate(ids)], edges.counts)
+    """Assign the dependents of a duplicate ID to its first step, so that cycles can still be detected."""
+    first, dependents = _index(ids), iter(edges.dependents)
+    return Edges([next(dependents) if first[id_] == position else [] for position, id_ in enumerate(ids)], edges.counts)
 
 
 def _longest(
     costs: list[float], dependents: Sequence[Sequence[int]], order: tuple[Batch, ...]
 ) -> tuple[list[int], float]:
-    """The path of the greatest cost, and that cost; of equals one of the most steps, then the first in the workflow."""
+    """Return the most expensive path and its cost. Ties go to the path with more steps, then to the earlier one."""
     if not costs:
         return [], 0.0
-    waits, length, before = [0.0] * len(costs), [1] * len(costs), [-1] * len(costs)
+    start_costs, length, predecessors = [0.0] * len(costs), [1] * len(costs), [-1] * len(costs)
     for position in chain.from_iterable(order):
-        total, steps = waits[position] + costs[position], length[position] + 1
+        total, steps = start_costs[position] + costs[position], length[position] + 1
         for dependent in dependents[position]:
-            if total > waits[dependent] or (total == waits[dependent] and steps > length[dependent]):
-                waits[dependent], length[dependent], before[dependent] = total, steps, position
-    path = [max(range(len(costs)), key=lambda position: (waits[position] + costs[position], length[position]))]
-    longest = waits[path[0]] + costs[path[0]]
-    while before[path[-1]] >= 0:
-        path.append(before[path[-1]])
+            if total > start_costs[dependent] or (total == start_costs[dependent] and steps > length[dependent]):
+                start_costs[dependent], length[dependent], predecessors[dependent] = total, steps, position
+    path = [max(range(len(costs)), key=lambda position: (start_costs[position] + costs[position], length[position]))]
+    longest = start_costs[path[0]] + costs[path[0]]
+    while predecessors[path[-1]] >= 0:
+        path.append(predecessors[path[-1]])
     return path[::-1], longest
 
 
 def _elapsed(costs: list[float], edges: Edges, workers: int) -> float:
-    """The end of a run in which a free worker always takes the first step that is ready."""
+    """Return the duration of a run in which a free worker always takes the first ready step."""
     missing = edges.counts.copy()
-    ready = [position for position, left in enumerate(missing) if not left]
+    ready = [position for position, remaining in enumerate(missing) if not remaining]
     running: list[tuple[float, int]] = []
     now = 0.0
     while ready or running:
         while ready and len(running) < workers:
             position = heappop(ready)
             heappush(running, (now + costs[position], position))
-        now, ended = heappop(running)
-        for dependent in edges.dependents[ended]:
+        now, finished = heappop(running)
+        for dependent in edges.dependents[finished]:
             missing[dependent] -= 1
             if not missing[dependent]:
                 heappush(ready, dependent)

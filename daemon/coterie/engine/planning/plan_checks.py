@@ -1,4 +1,4 @@
-"""Finds the faults of a workflow. Whole columns are looked at first; only a bad one is gone through step by step."""
+"""Validates a workflow. Each field is checked in bulk across all steps, and step by step only if that fails."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
@@ -13,7 +13,7 @@ from coterie.engine.planning.spec_values import SpecProblem, problem_of, shown, 
 CYCLES_MAX: Final = 20
 CYCLE_NAMES_MAX: Final = 24
 SUGGESTIONS_MAX: Final = 20
-"""Unknown names for which a known one is looked for: a file with more has another fault than spelling."""
+"""Maximum number of unknown names that get a spelling suggestion. More than this indicates a different mistake."""
 
 TIMES: Final = ("timeout_s", "total_timeout_s", "queue_timeout_s", "heartbeat_timeout_s")
 CONDITIONAL: Final = "conditional"
@@ -22,72 +22,68 @@ CheckStep = Callable[[StepSpec], list[str]]
 
 
 def head_problems(spec: WorkflowSpec) -> list[SpecProblem]:
-    """Finds the problems of the workflow itself."""
-    found: list[str] = []
+    """Return the problems in the workflow's top-level fields."""
+    messages: list[str] = []
     if not values.ID.fullmatch(spec.id):
-        found.append(f"the workflow's id {shown(spec.id)} is none: {_ID_RULE}")
+        messages.append(f"invalid workflow id {shown(spec.id)}: it must be {_ID_RULE}")
     if len(spec.steps) > STEPS_MAX:
-        found.append(f"the workflow has {len(spec.steps)} steps; the limit is {STEPS_MAX}")
+        messages.append(f"the workflow has {len(spec.steps)} steps; the limit is {STEPS_MAX}")
     if not _is_time(spec.timeout_s):
-        found.append(f"the workflow's timeout_s is {spec.timeout_s}; {_TIME_RULE}")
+        messages.append(f"the workflow's timeout_s is {spec.timeout_s}; {_TIME_RULE}")
     if not _is_priority(spec.priority):
-        found.append(f"the workflow's priority is {spec.priority}; it must be from 0 to {PRIORITY_MAX:g}")
+        messages.append(f"the workflow's priority is {spec.priority}; it must be from 0 to {PRIORITY_MAX:g}")
     if not 0 <= spec.max_parallel <= values.COUNT_MAX:
-        found.append(f"the workflow's max_parallel is {spec.max_parallel}; it must be from 0 to {values.COUNT_MAX}")
-    names = [each.name for each in spec.inputs]
-    found += [f"the input {shown(name)} is there twice" for name in sorted({n for n in names if names.count(n) > 1})]
-    return [SpecProblem(message) for message in found]
+        messages.append(f"the workflow's max_parallel is {spec.max_parallel}; it must be from 0 to {values.COUNT_MAX}")
+    names = [input_spec.name for input_spec in spec.inputs]
+    messages += [f"duplicate input {shown(name)}" for name in sorted({n for n in names if names.count(n) > 1})]
+    return [SpecProblem(message) for message in messages]
 
 
 def id_problems(steps: Sequence[StepSpec], ids: Sequence[str]) -> list[SpecProblem]:
-    """Ids that are none, and ids that more than one step has."""
+    """Return a problem for each invalid or duplicate step ID."""
     first: dict[str, StepSpec] = {}
-    found: list[SpecProblem] = []
+    problems: list[SpecProblem] = []
     for step, id_ in zip(steps, ids, strict=True):
         if not values.ID.fullmatch(id_):
-            found.append(problem_of(step, f"the step id {shown(id_)} is none: {_ID_RULE}"))
+            problems.append(problem_of(step, f"invalid step id {shown(id_)}: it must be {_ID_RULE}"))
         if first.setdefault(id_, step) is not step:
             line = first[id_].line
-            found.append(
-                problem_of(
-                    step, f"two steps have the id {shown(id_)}{f'; the first is in line {line}' if line else ''}"
-                )
+            problems.append(
+                problem_of(step, f"duplicate step id {shown(id_)}{f'; first defined on line {line}' if line else ''}")
             )
-    return found
+    return problems
 
 
-_ID_RULE: Final = (
-    f"letters, digits, '_' and '-', not beginning with a digit or '-', at most {values.ID_CHARS_MAX} characters"
-)
+_ID_RULE: Final = f"at most {values.ID_CHARS_MAX} letters, digits, '_' or '-', starting with a letter or '_'"
 
 
 def unknown_need_problems(steps: Sequence[StepSpec], ids: Collection[str]) -> list[SpecProblem]:
-    """Needs of what does not exist."""
-    known = list(dict.fromkeys(step.id for step in steps))  # in the order of the workflow, as a set has none
+    """Return a problem for each dependency on a step that does not exist."""
+    step_ids = list(dict.fromkeys(step.id for step in steps))  # a list, to keep the workflow's order
     unknown = [(step, need) for step in steps for need in dict.fromkeys(step.needs) if need not in ids]
-    alike = {need: suggestion(need, known) for _, need in unknown[:SUGGESTIONS_MAX]}
+    suggestions = {need: suggestion(need, step_ids) for _, need in unknown[:SUGGESTIONS_MAX]}
     return [
-        problem_of(step, f"step {shown(step.id)} needs {shown(need)}, which does not exist{alike.get(need, '')}")
+        problem_of(step, f"step {shown(step.id)} needs {shown(need)}, which does not exist{suggestions.get(need, '')}")
         for step, need in unknown
     ]
 
 
 def self_need_problems(steps: Iterable[StepSpec]) -> list[SpecProblem]:
-    """Steps that need themselves."""
+    """Return a problem for each step that depends on itself."""
     return [problem_of(step, f"step {shown(step.id)} needs itself") for step in steps if step.id in step.needs]
 
 
 def cycle_problems(steps: Sequence[StepSpec], stuck: Iterable[int], index: Mapping[str, int]) -> list[SpecProblem]:
-    """Each independent circle once, as the path of its names; `stuck` holds all steps that are on one."""
+    """Return one problem per independent cycle. `stuck` must include every step that is in a cycle."""
     needs = {
         position: [index[need] for need in steps[position].needs if index.get(need, position) != position]
         for position in stuck
     }
-    found = cycles(needs)
-    told = [_cycle_problem(steps, cycle) for cycle in found[:CYCLES_MAX]]
-    if len(found) > CYCLES_MAX:
-        told.append(SpecProblem(f"… and {len(found) - CYCLES_MAX} more circles of steps that need each other"))
-    return told
+    shortest_cycles = cycles(needs)
+    problems = [_cycle_problem(steps, cycle) for cycle in shortest_cycles[:CYCLES_MAX]]
+    if len(shortest_cycles) > CYCLES_MAX:
+        problems.append(SpecProblem(f"… and {len(shortest_cycles) - CYCLES_MAX} more dependency cycles"))
+    return problems
 
 
 def _cycle_problem(steps: Sequence[StepSpec], cycle: tuple[int, ...]) -> SpecProblem:
@@ -95,38 +91,38 @@ def _cycle_problem(steps: Sequence[StepSpec], cycle: tuple[int, ...]) -> SpecPro
     if len(names) > CYCLE_NAMES_MAX + 1:
         half = CYCLE_NAMES_MAX // 2
         names = [*names[:half], f"… {len(names) - 1 - 2 * half} more …", *names[-half - 1 :]]
-    return problem_of(steps[cycle[0]], f"steps need each other in a circle: {' -> '.join(names)}")
+    return problem_of(steps[cycle[0]], f"dependency cycle: {' -> '.join(names)}")
 
 
 def field_problems(
     steps: Sequence[StepSpec], in_use: FieldsInUse, known_types: Collection[str] | None
 ) -> list[SpecProblem]:
-    """Fields whose values cannot be meant, whatever the other steps are."""
+    """Return the problems in field values that are invalid regardless of other steps."""
     if in_use.sound:
         return [] if known_types is None else _types(steps, known_types)
-    found = _types(steps, known_types)
+    problems = _types(steps, known_types)
     for name in TIMES:
         if not all(map(_is_time, _distinct(steps, name))):
-            found += _each(steps, name, _is_time, _TIME_RULE)
+            problems += _each(steps, name, _is_time, _TIME_RULE)
     if not all(map(_is_priority, _distinct(steps, "priority"))):
-        found += _each(steps, "priority", _is_priority, f"it must be from 0 to {PRIORITY_MAX:g}")
+        problems += _each(steps, "priority", _is_priority, f"it must be from 0 to {PRIORITY_MAX:g}")
     if not _distinct(steps, "merge") <= set(MERGES):
-        found += _each(steps, "merge", lambda merge: merge in MERGES, f"it must be one of {', '.join(MERGES)}")
+        problems += _each(steps, "merge", lambda merge: merge in MERGES, f"it must be one of {', '.join(MERGES)}")
     if any(map(attrgetter("resources"), steps)):
-        found += _each(steps, "resources", _are_amounts, "an amount must be a number, 0 or more")
-    return found
+        problems += _each(steps, "resources", _are_amounts, "each amount must be a non-negative number")
+    return problems
 
 
-_TIME_RULE: Final = f"it must be a number of seconds, from 0 to {values.SECONDS_MAX:g}"
+_TIME_RULE: Final = f"it must be a number of seconds from 0 to {values.SECONDS_MAX:g}"
 
 
 def _distinct(steps: Sequence[StepSpec], name: str) -> set[Any]:
     return set(map(attrgetter(name), steps))
 
 
-def _each(steps: Sequence[StepSpec], name: str, fits: Callable[[Any], bool], rule: str) -> list[SpecProblem]:
-    bad = ((step, getattr(step, name)) for step in steps if not fits(getattr(step, name)))
-    return [problem_of(step, f"step {shown(step.id)}: {name} is {_value(value)}; {rule}") for step, value in bad]
+def _each(steps: Sequence[StepSpec], name: str, is_valid: Callable[[Any], bool], rule: str) -> list[SpecProblem]:
+    invalid = ((step, getattr(step, name)) for step in steps if not is_valid(getattr(step, name)))
+    return [problem_of(step, f"step {shown(step.id)}: {name} is {_value(value)}; {rule}") for step, value in invalid]
 
 
 def _value(value: object) -> str:
@@ -142,58 +138,75 @@ def _is_priority(value: float) -> bool:
 
 
 def _is_number(value: object, high: float) -> bool:
-    return isinstance(value, int | float) and 0 <= value <= high  # NaN is in no order with anything
+    return isinstance(value, int | float) and 0 <= value <= high  # comparisons with NaN are always false
 
 
 def _are_amounts(amounts: Mapping[str, float]) -> bool:
     return all(_is_number(amount, values.AMOUNT_MAX) for amount in amounts.values())
 
 
-def _types(steps: Sequence[StepSpec], known: Collection[str] | None) -> list[SpecProblem]:
+def _types(steps: Sequence[StepSpec], known_types: Collection[str] | None) -> list[SpecProblem]:
     used = _distinct(steps, "type")
-    bad = {each for each in used if (each not in known if known is not None else not values.TYPE.fullmatch(each))}
-    if not bad:
+    invalid = {
+        type_name
+        for type_name in used
+        if (type_name not in known_types if known_types is not None else not values.TYPE.fullmatch(type_name))
+    }
+    if not invalid:
         return []
-    rule = f"known are {', '.join(sorted(known))}" if known is not None else "a type is a word"
-    like = {each: suggestion(each, known or ()) for each in sorted(bad)[:SUGGESTIONS_MAX]}
+    rule = (
+        f"available types:{', '.join(sorted(known_types))}"
+        if known_types is not None
+        else "a type must be an identifier"
+    )
+    suggestions = {
+        type_name: suggestion(type_name, known_types or ()) for type_name in sorted(invalid)[:SUGGESTIONS_MAX]
+    }
     return [
         problem_of(
-            step, f"step {shown(step.id)} has the unknown type {shown(step.type)}{like.get(step.type, '')}; {rule}"
+            step,
+            f"step {shown(step.id)} has the unknown type {shown(step.type)}{suggestions.get(step.type, '')}; {rule}",
         )
         for step in steps
-        if step.type in bad
+        if step.type in invalid
     ]
 
 
 def arm_problems(steps: Sequence[StepSpec], index: Mapping[str, int]) -> list[SpecProblem]:
-    """Arms of steps that are no conditionals, that are not needed, or that have no such arm."""
+    """Return a problem for each branch reference to a non-conditional step, a non-dependency or an unknown branch."""
     return [
         problem_of(step, f"step {shown(step.id)} {message}")
         for step in steps
         if step.arms
-        for id_, arm in step.arms.items()
-        for message in _arm(step, id_, arm, steps, index)
+        for id_, branch in step.arms.items()
+        for message in _arm(step, id_, branch, steps, index)
     ]
 
 
-def _arm(step: StepSpec, id_: str, arm: str, steps: Sequence[StepSpec], index: Mapping[str, int]) -> list[str]:
+def _arm(step: StepSpec, id_: str, branch: str, steps: Sequence[StepSpec], index: Mapping[str, int]) -> list[str]:
     if id_ not in index:
-        return [f"waits for an arm of {shown(id_)}, which does not exist{suggestion(id_, index)}"]
-    chooser = steps[index[id_]]
-    if chooser.type != CONDITIONAL:
-        return [f"waits for an arm of {shown(id_)}, which is no {CONDITIONAL} step but of type {shown(chooser.type)}"]
-    found = (
-        [] if id_ in step.needs else [f"waits for an arm of {shown(id_)}, but does not need it: add it to its needs"]
+        return [f"waits for a branch of {shown(id_)}, which does not exist{suggestion(id_, index)}"]
+    conditional = steps[index[id_]]
+    if conditional.type != CONDITIONAL:
+        return [
+            f"waits for a branch of {shown(id_)}, which has type {shown(conditional.type)} instead of {CONDITIONAL}"
+        ]
+    messages = (
+        []
+        if id_ in step.needs
+        else [f"waits for a branch of {shown(id_)} but does not depend on it: add it to `needs`"]
     )
-    known = arms_of(chooser)
-    if known and arm not in known:
-        names = ", ".join(map(shown, known))
-        found.append(f"waits for the arm {shown(arm)} of {shown(id_)}, which has only {names}{suggestion(arm, known)}")
-    return found
+    branches = arms_of(conditional)
+    if branches and branch not in branches:
+        names = ", ".join(map(shown, branches))
+        messages.append(
+            f"waits for branch {shown(branch)} of {shown(id_)}, which has only {names}{suggestion(branch, branches)}"
+        )
+    return messages
 
 
 def arms_of(step: StepSpec) -> tuple[str, ...]:
-    """The names of the arms of a conditional step; none where its config is not sound, which is told elsewhere."""
+    """Return a conditional step's branch names. A malformed config, which is reported elsewhere, yields none."""
     branches = step.config.get("branches")
     if not isinstance(branches, list):
         return ()
@@ -202,25 +215,25 @@ def arms_of(step: StepSpec) -> tuple[str, ...]:
 
 
 def compensations(steps: Sequence[StepSpec]) -> list[StepSpec]:
-    """The steps that undo others."""
+    """Return the compensations of all steps that have one."""
     if "compensate" not in fields_in_use(steps).fields:
         return []
     return [step.compensate for step in steps if step.compensate is not None]
 
 
 def compensation_problems(steps: Sequence[StepSpec], known_types: Collection[str] | None) -> list[SpecProblem]:
-    """Compensations of compensations, and what is wrong with their fields."""
-    undoing = compensations(steps)
-    if not undoing:
+    """Return the problems in compensations: invalid fields and nested compensations."""
+    compensation_steps = compensations(steps)
+    if not compensation_steps:
         return []
-    nested = [step for step in undoing if step.compensate is not None]
-    found = [
-        problem_of(step, f"step {shown(step.id)} undoes another step, and cannot have a compensation of its own")
+    nested = [step for step in compensation_steps if step.compensate is not None]
+    problems = [
+        problem_of(step, f"step {shown(step.id)} is a compensation and cannot have a compensation itself")
         for step in nested
     ]
-    return found + field_problems(undoing, fields_in_use(undoing), known_types)
+    return problems + field_problems(compensation_steps, fields_in_use(compensation_steps), known_types)
 
 
 def step_problems(steps: Iterable[StepSpec], check: CheckStep) -> list[SpecProblem]:
-    """The problems that `check` finds in each step."""
-    return [problem_of(step, f"step {shown(step.id)}: {sentence}") for step in steps for sentence in check(step)]
+    """Return the problems that `check` reports for each step."""
+    return [problem_of(step, f"step {shown(step.id)}: {message}") for step in steps for message in check(step)]

@@ -1,7 +1,7 @@
-"""The document form of a workflow: small canonical JSON, in which what is left out has its default.
+"""Converts a workflow to and from its document form: compact canonical JSON that omits default values.
 
-It is what the daemon takes from its socket, what a journal keeps, and what a plan is named after (`model.plan_hash`).
-Where a step stood in a file is not part of it.
+The daemon's API accepts this form, the journal stores it, and the plan hash is computed from it. It does not include
+the source positions of steps.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,22 +18,22 @@ from coterie_protocols.workflow.garbage_collection import collection_paused
 
 SCHEMA: Final = "coterie.workflow/1"
 CHILD: Final = "child"
-"""The id of a map's step in messages about it."""
+"""The ID used in messages for the nested step of a map step."""
 
 INPUTS_MAX: Final = 1000
 INPUT_TYPES: Final[tuple[str, ...]] = ("string", "number", "integer", "boolean", "object", "array")
 WHOLE_MAX: Final = 2**53
-"""Up to here every whole float is written without its `.0`, so that 3 and 3.0 make the same document."""
+"""Integral floats up to this value are written without `.0`, so that 3 and 3.0 produce the same document."""
 
 
 def spec_to_json(spec: WorkflowSpec) -> dict[str, Json]:
-    """The document of a workflow. Raises nothing, also where the workflow is not sound."""
+    """Return the document of a workflow. Never raises, even if the workflow is invalid."""
     document: dict[str, Json] = {"schema": SCHEMA, "id": spec.id}
     if spec.name:
         document["name"] = spec.name
     document["steps"] = _steps(spec.steps)
     if spec.inputs:
-        document["inputs"] = [_input(each) for each in spec.inputs]
+        document["inputs"] = [_input(input_spec) for input_spec in spec.inputs]
     for name in ("variables", "outputs"):
         if getattr(spec, name):
             document[name] = dict(getattr(spec, name))
@@ -45,20 +45,20 @@ def spec_to_json(spec: WorkflowSpec) -> dict[str, Json]:
 
 
 def spec_to_bytes(spec: WorkflowSpec) -> bytes:
-    """The canonical JSON of the document. Raises InvalidSpec where a value in it is no JSON, naming its step."""
+    """Return the document as canonical JSON. Raise InvalidSpec, naming the step, if a value is not valid JSON."""
     document = spec_to_json(spec)
     try:
         values.check_json([{**document, "steps": None}])
         values.check_json(document["steps"])
-    except UnexpectedValue as bad:
-        raise InvalidSpec(_not_json(spec, bad)) from None
+    except UnexpectedValue as error:
+        raise InvalidSpec(_not_json(spec, error)) from None
     return canonical_json(document)
 
 
 def spec_from_json(document: object) -> WorkflowSpec:
-    """The workflow that a decoded JSON value is. Raises InvalidSpec with every problem, whatever the value.
+    """Parse a workflow from a decoded JSON value. Raise InvalidSpec, listing all problems, for any malformed value.
 
-    Only its form is checked: whether it can be run is for `plan.make_plan` to say.
+    Only the structure is checked. `plan.make_plan` checks whether the workflow can run.
     """
     problems: list[SpecProblem] = []
     if not isinstance(document, Mapping):
@@ -71,24 +71,24 @@ def spec_from_json(document: object) -> WorkflowSpec:
 
 
 def nested_step(document: Mapping[str, Json]) -> StepSpec:
-    """The step that a map runs for each item, from its document. Raises InvalidSpec."""
+    """Parse the step that a map step runs for each item. Raise InvalidSpec if it is malformed."""
     return spec_from_json({"schema": SCHEMA, "id": "map", "steps": [{"id": CHILD, **document}]}).steps[0]
 
 
 def _steps(steps: tuple[StepSpec, ...]) -> list[Json]:
-    """Only columns that say something are looked at."""
-    written: list[Json] = [{} for _ in steps]
+    """Serialize steps column by column, skipping fields that no step uses."""
+    documents: list[Json] = [{} for _ in steps]
     in_use = fields_in_use(steps).fields
     for key, name in KEYS.items():
         if name not in in_use:
             continue
         default, write = (None, None) if name in ("id", "type") else (default_of(name), _WRITERS.get(name, _plain))
-        for step, value in zip(written, map(attrgetter(name), steps), strict=True):
+        for step, value in zip(documents, map(attrgetter(name), steps), strict=True):
             if write is None:
                 step[key] = value
             elif value is not default and value != default:
                 step[key] = write(value)
-    return written
+    return documents
 
 
 def _plain(value: Json) -> Json:
@@ -100,15 +100,15 @@ def _amounts(amounts: Mapping[str, float]) -> Json:
 
 
 def _retry(retry: RetryConfig) -> Json:
-    """Beside the number of attempts only what differs from RetryConfig()."""
-    usual = RetryConfig()
-    written: dict[str, Json] = {"max_attempts": retry.max_attempts}
+    """Serialize `max_attempts` and any other fields that differ from the defaults."""
+    defaults = RetryConfig()
+    document: dict[str, Json] = {"max_attempts": retry.max_attempts}
     for name in ("base_delay", "max_delay", "exponential_base", "jitter"):
-        if getattr(retry, name) != getattr(usual, name):
-            written[name] = _plain(getattr(retry, name))
-    if retry.retryable_errors != usual.retryable_errors:
-        written["retryable_errors"] = sorted(retry.retryable_errors)
-    return written
+        if getattr(retry, name) != getattr(defaults, name):
+            document[name] = _plain(getattr(retry, name))
+    if retry.retryable_errors != defaults.retryable_errors:
+        document["retryable_errors"] = sorted(retry.retryable_errors)
+    return document
 
 
 _WRITERS: Final[Mapping[str, Callable[[Any], Json]]] = {
@@ -122,22 +122,22 @@ _WRITERS: Final[Mapping[str, Callable[[Any], Json]]] = {
 
 
 def _input(spec: InputSpec) -> Json:
-    written: dict[str, Json] = {"name": spec.name}
+    document: dict[str, Json] = {"name": spec.name}
     for field in fields(InputSpec):
         value = getattr(spec, field.name)
         if field.name != "name" and value != field.default:
-            written[field.name] = list(value) if field.name == "options" else value
-    return written
+            document[field.name] = list(value) if field.name == "options" else value
+    return document
 
 
-def _not_json(spec: WorkflowSpec, bad: UnexpectedValue) -> list[SpecProblem]:
-    found: list[SpecProblem] = []
+def _not_json(spec: WorkflowSpec, error: UnexpectedValue) -> list[SpecProblem]:
+    problems: list[SpecProblem] = []
     for step in spec.steps:
         try:
             values.check_json(_steps((step,)))
-        except UnexpectedValue as why:
-            found.append(problem_of(step, f"step {shown(step.id)}: what it is configured with must be {why}"))
-    return found or [SpecProblem(f"variables, inputs and outputs must be {bad}")]
+        except UnexpectedValue as step_error:
+            problems.append(problem_of(step, f"step {shown(step.id)}: its configuration must be {step_error}"))
+    return problems or [SpecProblem(f"variables, inputs and outputs must be {error}")]
 
 
 _HEAD_DEFAULTS: Final = {field.name: field.default for field in fields(WorkflowSpec)}
@@ -145,58 +145,60 @@ _HEAD_KEYS: Final = ("schema", *_HEAD_DEFAULTS)
 
 
 class _Head:
-    """One reading of one document."""
+    """Parses one workflow document, passing each problem to `report`."""
 
-    def __init__(self, document: Mapping[str, object], complain: Callable[[SpecProblem], None]) -> None:
+    def __init__(self, document: Mapping[str, object], report: Callable[[SpecProblem], None]) -> None:
         self._document = document
-        self._complain = complain
+        self._complain = report
 
     def read(self) -> WorkflowSpec:
         self._unknown_keys(self._document, _HEAD_KEYS, "a workflow")
         if self._document.get("schema") != SCHEMA:
             self._complain(SpecProblem(f"schema must be {SCHEMA}"))
-        retained = {name: self._value(name, read) for name, read in _HEAD_VALUES.items() if name in self._document}
+        parsed = {name: self._value(name, read) for name, read in _HEAD_VALUES.items() if name in self._document}
         if "id" not in self._document:
             self._complain(SpecProblem("id is missing"))
         steps = read_steps(self._document.get("steps", []), self._complain)
         inputs = self._inputs(self._document.get("inputs", []))
-        given: dict[str, Any] = {"id": "", **retained, "steps": steps, "inputs": inputs}
-        return WorkflowSpec(**given)
+        arguments: dict[str, Any] = {"id": "", **parsed, "steps": steps, "inputs": inputs}
+        return WorkflowSpec(**arguments)
 
     def _value(self, name: str, read: Callable[[object], Any]) -> Any:
         try:
             return read(self._document[name])
-        except UnexpectedValue as bad:
-            self._complain(SpecProblem(f"{name} must be {bad}"))
+        except UnexpectedValue as error:
+            self._complain(SpecProblem(f"{name} must be {error}"))
             return None
 
-    def _unknown_keys(self, given: Mapping[Any, object], known: tuple[str, ...], what: str) -> None:
-        for key in given:
-            if key not in known:
-                self._complain(SpecProblem(f"{shown(str(key))} is no key of {what}{suggestion(str(key), known)}"))
+    def _unknown_keys(self, document: Mapping[Any, object], allowed_keys: tuple[str, ...], description: str) -> None:
+        for key in document:
+            if key not in allowed_keys:
+                self._complain(
+                    SpecProblem(f"unknown key {shown(str(key))} in {description}{suggestion(str(key), allowed_keys)}")
+                )
 
     def _inputs(self, value: object) -> tuple[InputSpec, ...]:
         if not isinstance(value, list) or len(cast("list[object]", value)) > INPUTS_MAX:
             self._complain(SpecProblem(f"inputs must be a list of at most {INPUTS_MAX} inputs"))
             return ()
-        return tuple(self._input(place, each) for place, each in enumerate(cast("list[object]", value)))
+        return tuple(self._input(index, item) for index, item in enumerate(cast("list[object]", value)))
 
-    def _input(self, place: int, value: object) -> InputSpec:
-        where, read = f"inputs[{place}]", {"name": ""}
+    def _input(self, index: int, value: object) -> InputSpec:
+        location, parsed = f"inputs[{index}]", {"name": ""}
         if not isinstance(value, dict):
-            self._complain(SpecProblem(f"{where} must be an object"))
+            self._complain(SpecProblem(f"{location} must be an object"))
             return InputSpec("")
-        given = cast("dict[str, object]", value)
-        self._unknown_keys(given, tuple(_INPUT_VALUES), "an input")
-        if "name" not in given:
-            self._complain(SpecProblem(f"{where}: name is missing"))
+        document = cast("dict[str, object]", value)
+        self._unknown_keys(document, tuple(_INPUT_VALUES), "an input")
+        if "name" not in document:
+            self._complain(SpecProblem(f"{location}: name is missing"))
         for name, reader in _INPUT_VALUES.items():
             try:
-                if name in given:
-                    read[name] = reader(given[name])
-            except UnexpectedValue as bad:
-                self._complain(SpecProblem(f"{where}: {name} must be {bad}"))
-        return InputSpec(**cast("dict[str, Any]", read))
+                if name in document:
+                    parsed[name] = reader(document[name])
+            except UnexpectedValue as error:
+                self._complain(SpecProblem(f"{location}: {name} must be {error}"))
+        return InputSpec(**cast("dict[str, Any]", parsed))
 
 
 def _options(value: object) -> tuple[Json, ...]:

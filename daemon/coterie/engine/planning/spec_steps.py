@@ -1,4 +1,7 @@
-"""Reads the steps of a document, column by column: a clean column is checked as a whole, another one value by value."""
+"""Parses the steps of a workflow document, one field (column) at a time.
+
+Each column is validated in bulk. Only if that fails are its values checked individually.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
@@ -14,7 +17,7 @@ from coterie.engine.retry import BadRetryConfig, RetryConfig
 
 STEPS_MAX: Final = 1_000_000
 NEEDS_MAX: Final = 1_000_000
-"""The needs of one step: a join may wait for all others."""
+"""Maximum number of dependencies of one step. A join step may depend on all other steps."""
 
 PRIORITY_MAX: Final = 1e6
 NAME_CHARS_MAX: Final = 1000
@@ -26,37 +29,37 @@ KEYS: Final[Mapping[str, str]] = {
     "queue_timeout_s": "queue_timeout_s", "heartbeat_timeout_s": "heartbeat_timeout_s", "priority": "priority",
     "resources": "resources", "key": "key", "tolerated": "tolerated", "compensate": "compensate",
 }  # fmt: skip
-"""The keys of a step in a document, and its fields in StepSpec. Where it stood in a file is not part of it."""
+"""Maps the keys of a step document to StepSpec fields. Source positions are not part of the document."""
 
 Complain = Callable[[SpecProblem], None]
 Row = dict[str, Any]
 
 
-def read_steps(value: object, complain: Complain) -> tuple[StepSpec, ...]:
-    """The steps in a list of objects. What is wrong goes to `complain`; the result means nothing then."""
+def read_steps(value: object, report: Complain) -> tuple[StepSpec, ...]:
+    """Parse a list of step objects. Problems are passed to `report`; if there are any, the result is meaningless."""
     if not isinstance(value, list) or len(cast("list[object]", value)) > STEPS_MAX:
-        complain(SpecProblem(f"steps must be a list of at most {STEPS_MAX} steps"))
+        report(SpecProblem(f"steps must be a list of at most {STEPS_MAX} steps"))
         return ()
-    rows = _objects(cast("list[object]", value), complain)
-    return _Steps(rows, "steps", complain).read()
+    rows = _objects(cast("list[object]", value), report)
+    return _Steps(rows, "steps", report).read()
 
 
-def _objects(items: list[object], complain: Complain) -> list[Row]:
+def _objects(items: list[object], report: Complain) -> list[Row]:
     if not set(map(type, items)) <= {dict}:
-        for place, item in enumerate(items):
+        for index, item in enumerate(items):
             if not isinstance(item, dict):
-                complain(SpecProblem(f"steps[{place}] must be an object"))
+                report(SpecProblem(f"steps[{index}] must be an object"))
         return []
     return cast("list[Row]", items)
 
 
 class _Steps:
-    """One reading of a list of steps; `where` is what stands before `[3]` in messages."""
+    """Parses one list of steps. `location` is the prefix of the index in messages, as in `steps[3]`."""
 
-    def __init__(self, rows: list[Row], where: str, complain: Complain, depth: int = 0) -> None:
+    def __init__(self, rows: list[Row], location: str, report: Complain, depth: int = 0) -> None:
         self._rows = rows
-        self._where = where
-        self._complain = complain
+        self._where = location
+        self._complain = report
         self._depth = depth
         self._sound = True
 
@@ -69,38 +72,38 @@ class _Steps:
 
     def _column(self, key: str) -> Sequence[object]:
         try:
-            found: list[object] = list(map(itemgetter(key), self._rows))
+            column: list[object] = list(map(itemgetter(key), self._rows))
             rows = self._rows
         except KeyError:
             rows = [row for row in self._rows if key in row]
-            found = [row[key] for row in rows]
-        clean = _COLUMNS[key](found) if key in _COLUMNS else None
-        read = clean if clean is not None else self._one_by_one(key, rows, found)
+            column = [row[key] for row in rows]
+        bulk_result = _COLUMNS[key](column) if key in _COLUMNS else None
+        parsed = bulk_result if bulk_result is not None else self._one_by_one(key, rows, column)
         if len(rows) == len(self._rows):
-            return read
+            return parsed
         if key in ("id", "type"):
             self._missing(key)
             return ()
-        rest, default = iter(read), default_of(KEYS[key])
-        return [next(rest, None) if key in row else default for row in self._rows]
+        remaining, default = iter(parsed), default_of(KEYS[key])
+        return [next(remaining, None) if key in row else default for row in self._rows]
 
-    def _one_by_one(self, key: str, rows: list[Row], found: list[object]) -> list[object]:
+    def _one_by_one(self, key: str, rows: list[Row], column: list[object]) -> list[object]:
         read = self._compensation if key == "compensate" else _VALUES[key]
         result: list[object] = []
-        for row, value in zip(rows, found, strict=True):
+        for row, value in zip(rows, column, strict=True):
             try:
                 result.append(read(value))
-            except UnexpectedValue as bad:
-                self._wrong(row, f"{key} must be {bad}")
+            except UnexpectedValue as error:
+                self._wrong(row, f"{key} must be {error}")
         return result
 
     def _compensation(self, value: object) -> StepSpec | None:
         if value is None:
             return None
         if not isinstance(value, dict) or self._depth:
-            raise UnexpectedValue("a step (which has no compensation of its own)")
-        read = _Steps([cast("Row", value)], "compensate", self._complain, depth=1).read()
-        return read[0] if read else None
+            raise UnexpectedValue("a step without a compensation of its own")
+        parsed = _Steps([cast("Row", value)], "compensate", self._complain, depth=1).read()
+        return parsed[0] if parsed else None
 
     def _missing(self, key: str) -> None:
         for row in self._rows:
@@ -110,30 +113,32 @@ class _Steps:
     def _unknown_keys(self) -> None:
         for row in self._rows:
             for key in row.keys() - KEYS.keys():
-                self._wrong(row, f"{shown(str(key))} is no key of a step{suggestion(str(key), KEYS)}")
+                self._wrong(row, f"unknown key {shown(str(key))}{suggestion(str(key), KEYS)}")
 
     def _wrong(self, row: Row, message: str) -> None:
         self._sound = False
         id_ = row.get("id")
         name = id_ if isinstance(id_, str) and values.ID.fullmatch(id_) else ""
-        place = next(place for place, each in enumerate(self._rows) if each is row)
-        where = f"step '{name}'" if name else f"{self._where}[{place}]"
-        self._complain(SpecProblem(f"{where}: {message}", name))
+        index = next(index for index, candidate in enumerate(self._rows) if candidate is row)
+        location = f"step '{name}'" if name else f"{self._where}[{index}]"
+        self._complain(SpecProblem(f"{location}: {message}", name))
 
 
 def _retry(value: object) -> RetryConfig:
     if not isinstance(value, dict):
         raise UnexpectedValue("an object")
-    given = dict(cast("dict[str, Any]", value))
-    unknown = sorted(given.keys() - _RETRY_KEYS)
+    options = dict(cast("dict[str, Any]", value))
+    unknown = sorted(options.keys() - _RETRY_KEYS)
     if unknown:
-        raise UnexpectedValue(f"an object without {shown(unknown[0])}{suggestion(unknown[0], _RETRY_KEYS)}")
-    if "retryable_errors" in given:
-        given |= {"retryable_errors": frozenset(values.texts(given["retryable_errors"]))}
+        raise UnexpectedValue(
+            f"an object without the unknown key {shown(unknown[0])}{suggestion(unknown[0], _RETRY_KEYS)}"
+        )
+    if "retryable_errors" in options:
+        options |= {"retryable_errors": frozenset(values.texts(options["retryable_errors"]))}
     try:
-        return RetryConfig(**given)
+        return RetryConfig(**options)
     except BadRetryConfig as error:
-        raise UnexpectedValue(f"sound: {error.message}") from None
+        raise UnexpectedValue(f"a valid retry policy: {error.message}") from None
 
 
 _RETRY_KEYS: Final = frozenset(field.name for field in fields(RetryConfig))
@@ -157,45 +162,48 @@ _VALUES: Final[Mapping[str, Callable[[object], object]]] = {
     "key": lambda value: values.text(value, NAME_CHARS_MAX),
     "tolerated": values.flag,
 }
-"""Reads one value of each key."""
+"""The function that reads a single value, for each key."""
 
 
-def _ids(found: list[object]) -> Sequence[object] | None:
-    return found if values.are_identifiers(found) else None
+def _ids(column: list[object]) -> Sequence[object] | None:
+    return column if values.are_identifiers(column) else None
 
 
-def _needs(found: list[object]) -> Sequence[object] | None:
-    if not set(map(type, found)) <= {list}:
+def _needs(column: list[object]) -> Sequence[object] | None:
+    if not set(map(type, column)) <= {list}:
         return None
-    lists = cast("list[list[object]]", found)
-    together = list(chain.from_iterable(lists))
-    clean = set(map(type, together)) <= {str} and values.encodable("".join(cast("list[str]", together)))
-    return list(map(tuple, lists)) if clean and len(together) <= NEEDS_MAX else None
+    lists = cast("list[list[object]]", column)
+    all_needs = list(chain.from_iterable(lists))
+    is_valid = set(map(type, all_needs)) <= {str} and values.encodable("".join(cast("list[str]", all_needs)))
+    return list(map(tuple, lists)) if is_valid and len(all_needs) <= NEEDS_MAX else None
 
 
-def _configs(found: list[object]) -> Sequence[object] | None:
-    if not set(map(type, found)) <= {dict}:
+def _configs(column: list[object]) -> Sequence[object] | None:
+    if not set(map(type, column)) <= {dict}:
         return None
     try:
-        values.check_json(found)
+        values.check_json(column)
     except UnexpectedValue:
         return None
-    return found
+    return column
 
 
-def _once(kinds: frozenset[type], read: Callable[[object], object], found: list[object]) -> Sequence[object] | None:
-    """Reads each different value once: most steps say the same. No two of `kinds` may be equal and differ (1, True)."""
-    if not set(map(type, found)) <= kinds:
+def _once(kinds: frozenset[type], read: Callable[[object], object], column: list[object]) -> Sequence[object] | None:
+    """Read each distinct value only once, since most steps share values.
+
+    `kinds` must not contain two types whose values can compare equal but mean different things, such as 1 and True.
+    """
+    if not set(map(type, column)) <= kinds:
         return None
     try:
         if dict in kinds:
-            keys: list[Any] = list(map(repr, found))  # a dict is no key; its text, which tells 1 from True, is
-            known = {key: read(value) for key, value in dict(zip(keys, found, strict=True)).items()}
+            keys: list[Any] = list(map(repr, column))  # dicts are unhashable; repr() also distinguishes 1 from True
+            parsed = {key: read(value) for key, value in dict(zip(keys, column, strict=True)).items()}
         else:
-            keys, known = found, {value: read(value) for value in set(found)}
+            keys, parsed = column, {value: read(value) for value in set(column)}
     except UnexpectedValue:
         return None
-    return list(map(known.__getitem__, keys))
+    return list(map(parsed.__getitem__, keys))
 
 
 def _column_reader(key: str, *kinds: type) -> Callable[[list[object]], Sequence[object] | None]:
@@ -221,4 +229,4 @@ _COLUMNS: Final[Mapping[str, Callable[[list[object]], Sequence[object] | None]]]
     "key": _column_reader("key", str),
     "tolerated": _column_reader("tolerated", bool),
 }
-"""Reads a whole column; None if it has a value that does not fit, which is then looked for one by one."""
+"""Functions that read a whole column. They return None if any value is invalid, without locating it."""

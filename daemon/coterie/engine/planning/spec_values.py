@@ -1,6 +1,6 @@
-"""Takes values of a document for what a field expects, and explains to users what the engine cannot take.
+"""Readers that validate the values of a workflow document, and the errors that report invalid workflows.
 
-Every reader raises UnexpectedValue and nothing else.
+Each reader returns the validated value or raises UnexpectedValue, and never any other exception.
 """
 
 import math
@@ -23,7 +23,7 @@ TYPE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 TEXT_CHARS_MAX: Final = 1024 * 1024
 ENTRIES_MAX: Final = 10_000
 DEPTH_MAX: Final = 64
-"""The depth to which lists and objects may stand in each other in a value."""
+"""Maximum nesting depth of lists and objects in a value."""
 
 SECONDS_MAX: Final = 1e9
 AMOUNT_MAX: Final = 1e18
@@ -33,147 +33,145 @@ _ID_FIRST: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz_"
 _ID_REST: Final = _ID_FIRST + b"0123456789-"
 _JSON_KINDS: Final[frozenset[type]] = frozenset({type(None), bool, int, float, str, list, dict})
 PROBLEMS_MAX: Final = 100
-"""More than a person would read are only counted."""
+"""Maximum number of problems listed. Further problems are only counted."""
 
 CANDIDATES_MAX: Final = 1000
-"""Names that are compared with a misspelt one; comparing costs some 10 us each."""
+"""Maximum number of names compared with a misspelled one. Each comparison takes about 10 microseconds."""
 
 NAME_CHARS_SHOWN_MAX: Final = 120
 NOWHERE: Final = Position(0, 0)
 
 
 class UnexpectedValue(ValueError):
-    """A value is not what its field expects; the text says what that is, to stand after `must be`."""
+    """A value is invalid for its field. The message describes the expected value and completes "must be ..."."""
 
 
 def text(value: object, chars_max: int = TEXT_CHARS_MAX) -> str:
-    """A text that can be written as UTF-8."""
+    """Read a string that can be encoded as UTF-8."""
     if not isinstance(value, str) or len(value) > chars_max or not encodable(value):
-        raise UnexpectedValue(f"a text of at most {chars_max} characters")
+        raise UnexpectedValue(f"a string of at most {chars_max} characters")
     return value
 
 
 def identifier(value: object) -> str:
-    """The id of a workflow or a step."""
+    """Read a workflow or step ID."""
     if not isinstance(value, str) or not ID.fullmatch(value):
-        raise UnexpectedValue(
-            f"letters, digits, '_' and '-', not beginning with a digit or '-', at most {ID_CHARS_MAX} characters"
-        )
+        raise UnexpectedValue(f"at most {ID_CHARS_MAX} letters, digits, '_' or '-', starting with a letter or '_'")
     return value
 
 
 def type_name(value: object) -> str:
-    """The type of a step."""
+    """Read the name of a step type."""
     if not isinstance(value, str) or not TYPE.fullmatch(value):
         raise UnexpectedValue("the name of a step type")
     return value
 
 
 def flag(value: object) -> bool:
-    """True or false, and no number."""
+    """Read a boolean. Numbers are not accepted."""
     if not isinstance(value, bool):
         raise UnexpectedValue("true or false")
     return value
 
 
 def number(value: object, low: float, high: float) -> float:
-    """A finite number, both bounds included."""
+    """Read a finite number within inclusive bounds."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
         raise UnexpectedValue(f"a number from {low:g} to {high:g}")
     return float(value)
 
 
 def count(value: object, low: int = 0, high: int = COUNT_MAX) -> int:
-    """An integer, both bounds included."""
+    """Read an integer within inclusive bounds."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-        raise UnexpectedValue(f"a whole number from {low} to {high}")
+        raise UnexpectedValue(f"an integer from {low} to {high}")
     return value
 
 
 def seconds(value: object) -> float | None:
-    """A time; null is without limit."""
+    """Read a duration in seconds. Null means no limit."""
     return None if value is None else number(value, 0, SECONDS_MAX)
 
 
-def choice(value: object, known: Sequence[str]) -> str:
-    """One of `known`."""
-    if not isinstance(value, str) or value not in known:
-        raise UnexpectedValue(f"one of {', '.join(known)}")
+def choice(value: object, choices: Sequence[str]) -> str:
+    """Read a string that is one of `choices`."""
+    if not isinstance(value, str) or value not in choices:
+        raise UnexpectedValue(f"one of {', '.join(choices)}")
     return value
 
 
 def texts(value: object, entries_max: int = ENTRIES_MAX) -> tuple[str, ...]:
-    """A list of texts."""
+    """Read a list of strings."""
     if not isinstance(value, list) or len(cast("list[object]", value)) > entries_max:
-        raise UnexpectedValue(f"a list of at most {entries_max} texts")
-    return tuple(text(each) for each in cast("list[object]", value))
+        raise UnexpectedValue(f"a list of at most {entries_max} strings")
+    return tuple(text(item) for item in cast("list[object]", value))
 
 
 def mapping(value: object, read: Callable[[object], T]) -> dict[str, T]:
-    """An object whose values `read` takes."""
-    found = json_object(value)
-    if len(found) > ENTRIES_MAX:
+    """Read an object, applying `read` to each of its values."""
+    entries = json_object(value)
+    if len(entries) > ENTRIES_MAX:
         raise UnexpectedValue(f"an object of at most {ENTRIES_MAX} entries")
     result: dict[str, T] = {}
-    for key, each in found.items():
+    for key, item in entries.items():
         try:
-            result[key] = read(each)
-        except UnexpectedValue as bad:
-            raise UnexpectedValue(f"an object in which {shown(key)} is {bad}") from None
+            result[key] = read(item)
+        except UnexpectedValue as error:
+            raise UnexpectedValue(f"an object in which {shown(key)} is {error}") from None
     return result
 
 
 def json_object(value: object) -> dict[str, Json]:
-    """An object of JSON values."""
+    """Read a JSON object."""
     if not isinstance(value, dict):
         raise UnexpectedValue("an object")
-    found = cast("dict[str, Json]", value)
-    check_json([found])
-    return found
+    document = cast("dict[str, Json]", value)
+    check_json([document])
+    return document
 
 
 def json_value(value: object) -> Json:
-    """Any JSON value that is not too deep."""
+    """Read any JSON value within the nesting limit."""
     check_json([value])
     return value
 
 
 def check_json(values: Iterable[object]) -> None:
-    """Raises UnexpectedValue unless all are JSON: finite numbers, texts that UTF-8 can hold, not deeper than DEPTH_MAX.
+    """Raise UnexpectedValue unless all values are JSON, with finite numbers, valid UTF-8 and depth up to DEPTH_MAX.
 
-    All values of one level are looked at together, so that an ordinary small `config` costs less than a microsecond.
+    Each nesting level is checked in bulk, so a typical small `config` takes less than a microsecond.
     """
     level = list(values)
     for _ in range(DEPTH_MAX):
         kinds = set(map(type, level))
         if not kinds <= _JSON_KINDS:
-            raise UnexpectedValue("JSON: null, true, false, numbers, texts, lists and objects")
+            raise UnexpectedValue("valid JSON (null, booleans, numbers, strings, lists and objects)")
         if float in kinds and not all(map(math.isfinite, _of_kind(float, kinds, level))):
-            raise UnexpectedValue("JSON, which has neither NaN nor infinities")
+            raise UnexpectedValue("valid JSON, without NaN or infinity")
         if str in kinds and not encodable("".join(_of_kind(str, kinds, level))):
-            raise UnexpectedValue("text that can be written as UTF-8")
+            raise UnexpectedValue("text that can be encoded as UTF-8")
         if dict not in kinds and list not in kinds:
             return
         objects: list[dict[Any, object]] = _of_kind(dict, kinds, level)
         lists: list[list[object]] = _of_kind(list, kinds, level)
         _check_keys(set(chain.from_iterable(objects)))
         level = list(chain(chain.from_iterable(map(dict[Any, object].values, objects)), chain.from_iterable(lists)))
-    raise UnexpectedValue(f"lists and objects at most {DEPTH_MAX} deep in each other")
+    raise UnexpectedValue(f"nested at most {DEPTH_MAX} levels deep")
 
 
 def _of_kind(kind: type, kinds: set[type], level: list[Any]) -> list[Any]:
     if kind not in kinds:
         return []
-    return level if len(kinds) == 1 else [each for each in level if type(each) is kind]
+    return level if len(kinds) == 1 else [item for item in level if type(item) is kind]
 
 
 def _check_keys(keys: set[Any]) -> None:
     if not set(map(type, keys)) <= {str} or not encodable("".join(keys)):
-        raise UnexpectedValue("an object whose keys are text")
+        raise UnexpectedValue("an object with string keys")
 
 
 def encodable(value: str) -> bool:
-    """Can UTF-8 hold it? Half a surrogate pair, which JSON can spell, it cannot."""
+    """Return whether a string can be encoded as UTF-8. JSON allows lone surrogates, which cannot."""
     if value.isascii():
         return True
     try:
@@ -184,22 +182,22 @@ def encodable(value: str) -> bool:
 
 
 def are_identifiers(values: Sequence[object]) -> bool:
-    """Are all of them ids? A tenth of what asking one by one costs."""
+    """Return whether all values are valid IDs. This is ten times faster than checking them individually."""
     if not set(map(type, values)) <= {str}:
         return False
     names = cast("Sequence[str]", values)
-    together = "".join(names)
-    if not together.isascii() or not all(names) or max(map(len, names), default=0) > ID_CHARS_MAX:
+    joined = "".join(names)
+    if not joined.isascii() or not all(names) or max(map(len, names), default=0) > ID_CHARS_MAX:
         return False
-    first = "".join([name[0] for name in names]).encode()
-    return not first.translate(None, _ID_FIRST) and not together.encode().translate(None, _ID_REST)
+    initials = "".join([name[0] for name in names]).encode()
+    return not initials.translate(None, _ID_FIRST) and not joined.encode().translate(None, _ID_REST)
 
 
 @dataclass(frozen=True, slots=True)
 class SpecProblem:
-    """One problem, in one sentence; `step` is the id of the step that has it, or empty.
+    """One validation error. `step` is the ID of the affected step, or empty.
 
-    `position` is (0, 0) where the workflow does not come from a file.
+    `position` is (0, 0) if the workflow was not loaded from a file.
     """
 
     message: str
@@ -208,37 +206,37 @@ class SpecProblem:
 
 
 class InvalidSpec(InvalidWorkflow):
-    """A workflow with errors. The message holds one line for each, `problems` the errors themselves."""
+    """A workflow failed validation. The message has one line per error, and `problems` holds the errors."""
 
     def __init__(self, problems: Iterable[SpecProblem], file: str = "") -> None:
-        found = sorted(problems, key=lambda each: (each.position.line, each.position.column))
-        self.problems = tuple(found[:PROBLEMS_MAX])
+        ordered = sorted(problems, key=lambda entry: (entry.position.line, entry.position.column))
+        self.problems = tuple(ordered[:PROBLEMS_MAX])
         lines = [_line(file, problem) for problem in self.problems]
-        if len(found) > PROBLEMS_MAX:
-            lines.append(f"… and {len(found) - PROBLEMS_MAX} more problems")
+        if len(ordered) > PROBLEMS_MAX:
+            lines.append(f"… and {len(ordered) - PROBLEMS_MAX} more problems")
         super().__init__("\n".join(lines))
 
 
 def problem_of(step: StepSpec, message: str) -> SpecProblem:
-    """A problem of `step`, at its place."""
+    """Build a problem located at the source position of `step`."""
     return SpecProblem(message, step.id, Position(step.line, step.column))
 
 
-def suggestion(name: str, known: Iterable[str]) -> str:
-    """`; did you mean 'fetch'?` for the known name that is most like `name`, or nothing."""
-    alike = (each for each in known if abs(len(each) - len(name)) <= 2 and each != name)
-    near = get_close_matches(name, list(islice(alike, CANDIDATES_MAX)), n=1)
-    return f"; did you mean '{near[0]}'?" if near else ""
+def suggestion(name: str, candidates: Iterable[str]) -> str:
+    """Return a suffix such as `; did you mean 'fetch'?` for the closest candidate, or an empty string."""
+    similar = (candidate for candidate in candidates if abs(len(candidate) - len(name)) <= 2 and candidate != name)
+    matches = get_close_matches(name, list(islice(similar, CANDIDATES_MAX)), n=1)
+    return f"; did you mean '{matches[0]}'?" if matches else ""
 
 
 def shown(name: str) -> str:
-    """A name in quotes, cut where it is too long to be read."""
+    """Quote a name for a message, truncating it if it is too long."""
     return f"'{name}'" if len(name) <= NAME_CHARS_SHOWN_MAX else f"'{name[:NAME_CHARS_SHOWN_MAX]}…'"
 
 
 def _line(file: str, problem: SpecProblem) -> str:
-    at = [file] if file else []
+    location = [file] if file else []
     if problem.position.line:
-        at += [str(problem.position.line), str(problem.position.column)]
-    message = "".join(one if one.isprintable() else repr(one)[1:-1] for one in problem.message)
-    return f"{':'.join(at)}: {message}" if at else message
+        location += [str(problem.position.line), str(problem.position.column)]
+    message = "".join(char if char.isprintable() else repr(char)[1:-1] for char in problem.message)
+    return f"{':'.join(location)}: {message}" if location else message

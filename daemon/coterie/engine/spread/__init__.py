@@ -1,4 +1,5 @@
-"""Runs workflows of the engine on the peers of a coterie: each step as a job, or all of them as one job.
+"""Runs engine workflows on the peers of a coterie, either as one job per step or as a single job.
 
-`document.py` translates where a run is submitted; `coterie.engine.remote_step` runs on the peer that claims a job.
+`document.py` translates a workflow on the submitting peer. `coterie.engine.remote_step` runs on the peer that claims a
+job.
 """

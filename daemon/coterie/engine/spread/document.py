@@ -1,4 +1,7 @@
-"""Translates a workflow of the engine into a run of the coterie, and back; refuses what only one engine can do."""
+"""Translates an engine workflow into a distributed run and reads back its results.
+
+Workflows that use features which require a single engine are rejected.
+"""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -20,35 +23,35 @@ from coterie_protocols.workflow.steps import id_problem
 Placement = Literal["job", "run"]
 NAMED_MAX: Final = 5
 MACHINE: Final = frozenset({"cpu", "memory", "disk"})
-"""Resources that bound what runs beside a step on a machine; others are of the user's own making."""
+"""Resources that describe a machine's capacity. All other resources are user-defined."""
 
 EVENT: Final = "workflow_dispatch"
 ANY_PEER: Final = "self-hosted"
-"""A label that every peer offers."""
+"""A label that every peer has."""
 
 JOB_MINUTES: Final = 7 * 24 * 60.0
-"""The most that a job may take; a step has limits of its own, and none unless the workflow says so."""
+"""The timeout of each job. Steps have their own timeouts, but only if the workflow sets them."""
 
 WHOLE: Final = "workflow"
-"""The job of a workflow that one peer carries out."""
+"""The ID of the job that runs an entire workflow on one peer."""
 
 OUTPUTS: Final = "outputs"
-"""The job that evaluates the outputs of the workflow."""
+"""The ID of the job that evaluates the workflow's outputs."""
 
 ALWAYS: Final = "always()"
-"""Runs a step when all needs have ended, however they ended; what follows decides what that means for the step."""
+"""Makes a job eligible once its dependencies have finished with any result. Further terms restrict this."""
 
 NEEDS_SPELLED_MAX: Final = 32
-"""Each takes up to 550 of the 21,000 characters that an expression may have."""
+"""Maximum number of dependencies in a job's condition. Each uses as many as 550 of the 21,000 allowed characters."""
 
 _BAD: Final = ("failure", "cancelled")
 
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """A submission: `text` is a GitHub Actions document for EVENT, `payload` the event's.
+    """A run to submit. `text` is a GitHub Actions workflow triggered by EVENT, and `payload` is the event payload.
 
-    The run's own placement is always `job`. `notes` are sentences for people: what is done differently than asked.
+    The run itself always has placement `job`. `notes` describe where its behavior differs from the workflow's.
     """
 
     text: str
@@ -57,35 +60,35 @@ class Spread:
 
 
 def spread(spec: WorkflowSpec, inputs: Mapping[str, Json], *, placement: Placement, source: bool) -> Spread:
-    """The run that carries out the workflow: each step a job of its own, or all of it one job (placement run).
+    """Translate a workflow into a run with one job per step or, with placement `run`, a single job.
 
-    With `source` its jobs unpack the source tree that is submitted along. Raises InvalidWorkflow, BadInputs, and
-    CannotSpread with everything that peers cannot do together.
+    If `source` is true, the jobs check out the submitted source tree. Raise InvalidWorkflow, BadInputs, or
+    CannotDistribute listing all features that distributed runs do not support.
     """
     make_plan(spec, check_step=StepExecutorFactory.check_step)
     problems = reference_problems(spec)
     if problems:
         raise InvalidSpec(problems)
-    given = checked_inputs(spec, inputs)
+    resolved_inputs = checked_inputs(spec, inputs)
     refuse(spec, placement)
-    told = notes_on(spec, placement)
-    whole = spec if placement == "run" else with_outputs(spec)
-    jobs = {WHOLE: _job(spec.name or spec.id, source)} if placement == "run" else _jobs(whole, source)
+    caveats = notes_on(spec, placement)
+    full_spec = spec if placement == "run" else with_outputs(spec)
+    jobs = {WHOLE: _job(spec.name or spec.id, source)} if placement == "run" else _jobs(full_spec, source)
     document = {"name": _plain(spec.name or spec.id), "on": EVENT, "jobs": jobs}
-    return Spread(json.dumps(document, ensure_ascii=False, indent=1), payload_of(whole, given), told)
+    return Spread(json.dumps(document, ensure_ascii=False, indent=1), payload_of(full_spec, resolved_inputs), caveats)
 
 
 def with_outputs(spec: WorkflowSpec) -> WorkflowSpec:
-    """The workflow with its outputs as a last step."""
+    """Return the workflow with its declared outputs converted to a final `output` step."""
     if not spec.outputs:
         return spec
-    taken = {step.id.lower() for step in spec.steps}
+    used_ids = {step.id.lower() for step in spec.steps}
     number, id_ = 1, OUTPUTS
-    while id_ in taken:
+    while id_ in used_ids:
         number += 1
         id_ = f"{OUTPUTS}-{number}"
-    named = references(dict(spec.outputs)).steps
-    needs = tuple(step.id for step in spec.steps if step.id in named)
+    referenced = references(dict(spec.outputs)).steps
+    needs = tuple(step.id for step in spec.steps if step.id in referenced)
     values: dict[str, Json] = {"values": dict(spec.outputs)}
     step = StepSpec(id_, "output", needs, "Outputs of the workflow", values, merge="ended")
     return replace(spec, steps=(*spec.steps, step), outputs={})
@@ -121,24 +124,24 @@ def _job(name: str, source: bool) -> dict[str, Any]:
 
 
 def _plain(name: str) -> str:
-    """A name as it may stand in a document: without expressions, and of what can be printed."""
+    """Make a name safe for a workflow file by breaking up expressions and replacing unprintable characters."""
     return "".join(character if character.isprintable() else " " for character in name.replace("${{", "$ {{"))
 
 
 def job_condition(step: StepSpec, spec: WorkflowSpec) -> str:
-    """The `if` of the job of a step that needs others, or reads what others returned.
+    """Build the `if` of the job for a step that has dependencies or reads the results of other steps.
 
-    A rule over more needs than NEEDS_SPELLED_MAX is left out: the job then starts, finds the same from what its needs
-    came to, and says that the step is skipped.
+    With more than CONDITION_NEEDS_MAX dependencies, the merge rule is omitted. The job then starts, evaluates the rule
+    itself from the results of its dependencies, and reports the step as skipped if necessary.
     """
-    arms = [f"needs.{id_}.outputs.arm == {_text(arm)}" for id_, arm in step.arms.items()]
-    return " && ".join([ALWAYS, *arms, *([] if _left_to_job(step) else _rule(step, spec))])
+    branch_terms = [f"needs.{id_}.outputs.arm == {_text(branch)}" for id_, branch in step.arms.items()]
+    return " && ".join([ALWAYS, *branch_terms, *([] if _left_to_job(step) else _rule(step, spec))])
 
 
 def _rule(step: StepSpec, spec: WorkflowSpec) -> list[str]:
     needs = tuple(dict.fromkeys(step.needs))
-    saying = {each.id for each in spec.steps if each.if_ or _left_to_job(each)}
-    completed = [_completed(need, need in saying) for need in needs]
+    may_skip_ids = {other.id for other in spec.steps if other.if_ or _left_to_job(other)}
+    completed = [_completed(need, need in may_skip_ids) for need in needs]
     if not needs or step.merge == "ended":
         return []
     if len(needs) == 1:
@@ -149,7 +152,7 @@ def _rule(step: StepSpec, spec: WorkflowSpec) -> list[str]:
         case "any" | "first":
             return [_any(completed)]
         case "none-failed":
-            return [*(f"needs.{need}.result != '{end}'" for need in needs for end in _BAD), _any(completed)]
+            return [*(f"needs.{need}.result != '{result}'" for need in needs for result in _BAD), _any(completed)]
         case _:
             assert_never(step.merge)
 
@@ -158,10 +161,13 @@ def _left_to_job(step: StepSpec) -> bool:
     return len(step.needs) > NEEDS_SPELLED_MAX
 
 
-def _completed(need: str, may_say: bool) -> str:
-    """A tolerated failure has the result success, and so has a job that found that its step is skipped, and says so."""
+def _completed(need: str, may_skip: bool) -> str:
+    """Build the term that is true if a dependency completed or its failure was tolerated.
+
+    A job that skips its own step also has the result `success`, so its `state` output must be checked too.
+    """
     succeeded = f"needs.{need}.result == 'success'"
-    return f"({succeeded} && needs.{need}.outputs.state != 'skipped')" if may_say else succeeded
+    return f"({succeeded} && needs.{need}.outputs.state != 'skipped')" if may_skip else succeeded
 
 
 def _any(terms: list[str]) -> str:
@@ -173,7 +179,7 @@ def _text(value: str) -> str:
 
 
 def results_of(run: Mapping[str, Any]) -> dict[str, Json]:
-    """The results of its completed steps, by id; with placement run there is one for all of it."""
+    """Return the results of a run's completed steps, by ID. With placement `run` there is only one result."""
     return {
         str(job["id"]): json.loads(job["outputs"].get("result") or "null")
         for job in run["jobs"]
@@ -182,7 +188,7 @@ def results_of(run: Mapping[str, Any]) -> dict[str, Json]:
 
 
 def outputs_of(run: Mapping[str, Any], spec: WorkflowSpec, placement: Placement) -> dict[str, Json]:
-    """The outputs of the workflow, as far as they are known: of its `output` steps, and those that it names."""
+    """Return the workflow's outputs that are available so far, from `output` steps and declared outputs."""
     results = results_of(run)
     if placement == "run":
         return dict(results.get(WHOLE, {}))
@@ -194,24 +200,24 @@ def outputs_of(run: Mapping[str, Any], spec: WorkflowSpec, placement: Placement)
 
 
 class CannotSpread(UserError):
-    """The workflow asks for what only an engine that runs all of it can do."""
+    """The workflow uses features that require all steps to run in one engine."""
 
     code = "cannot-spread"
     exit_code = 65
 
 
 def refuse(spec: WorkflowSpec, placement: Placement) -> None:
-    """Raises CannotSpread that names every reason."""
+    """Raise CannotDistribute, listing all reasons, if the workflow cannot run with this placement."""
     problems = list(_run_problems(spec) if placement == "run" else _job_problems(spec))
     if problems:
         raise CannotSpread(
-            f"{spec.id} cannot be spread with placement {placement}: {'; '.join(dict.fromkeys(problems))}",
-            "submit it with placement local, where one engine does all of it",
+            f"{spec.id} cannot be distributed with placement {placement}: {'; '.join(dict.fromkeys(problems))}",
+            "submit it with placement local to run all steps in one engine",
         )
 
 
 def notes_on(spec: WorkflowSpec, placement: Placement) -> tuple[str, ...]:
-    """Notes on everything that is carried out differently than by one engine."""
+    """Return the ways in which the distributed run behaves differently from a single engine."""
     return () if placement == "run" else tuple(_job_notes(spec))
 
 
@@ -221,7 +227,7 @@ def _run_problems(spec: WorkflowSpec) -> Iterator[str]:
     for step, inner in nested_steps(spec):
         reason = _conversation(inner)
         if reason is None and inner.type == "workflow" and inner.config.get("document") is None:
-            reason = "names a workflow that only an engine with a store knows: give its document"
+            reason = "refers to a workflow by ID, which only the local engine can resolve: provide its document"
         if reason is not None:
             yield f"step '{step.id}' {reason}"
 
@@ -230,70 +236,70 @@ def _job_problems(spec: WorkflowSpec) -> Iterator[str]:
     if not spec.steps:
         yield "it has no steps"
     if len(spec.steps) + bool(spec.outputs) > TASKS_MAX:
-        yield f"it has {len(spec.steps)} steps, and a run can have {TASKS_MAX} jobs (use map, or placement run)"
+        yield f"it has {len(spec.steps)} steps, but a run is limited to {TASKS_MAX} jobs (use map, or placement run)"
     yield from _id_problems(spec)
     for step, inner in nested_steps(spec):
         reason = _conversation(inner)
         if reason is None and inner.type == "workflow":
-            reason = "runs another workflow: submit that by itself, or use placement run"
+            reason = "runs another workflow: submit that workflow separately, or use placement run"
         reasons = [*([] if reason is None else [reason]), *_step_problems(inner)]
-        yield from (f"step '{step.id}' {each}" for each in reasons)
+        yield from (f"step '{step.id}' {message}" for message in reasons)
 
 
 def _conversation(step: StepSpec) -> str | None:
     if step.type == "input":
-        return "asks a person, and nobody can answer a job: make the answer an input of the workflow"
+        return "waits for input, which a job cannot receive: use a workflow input instead"
     if step.type == "wait" and step.config.get("signal") is not None:
-        return "waits for a signal, and none can be sent to a job"
+        return "waits for a signal, which a job cannot receive"
     if step.type == "wait" and step.config.get("execution") is not None:
-        return "waits for an execution that only the engine of one machine knows"
+        return "waits for an execution, which exists only in one machine's engine"
     return None
 
 
 def _step_problems(step: StepSpec) -> Iterator[str]:
     if step.merge == "first" and len(step.needs) > 1:
-        yield "starts with the first of its needs (merge: first), and a job starts when all have ended: use any"
+        yield "uses `merge: first`, but a job starts only after all of its needs have finished: use `merge: any`"
     if step.compensate is not None:
-        yield "has a compensation, and no peer sees the whole run to undo it: use placement run"
+        yield "has a compensation, which requires one peer to run the whole workflow: use placement run"
     if step.key:
-        yield f"runs alone among the steps of the key '{step.key}', which peers do not agree on: use placement run"
-    others = sorted(step.resources.keys() - MACHINE)
-    if others:
-        yield f"takes {', '.join(others)}, of which each peer would have its own: use placement run, or labels"
-    # Expressions of runs compare texts without regard to case.
-    arms = arms_of(step) if step.type == "conditional" else ()
-    folded = [arm.lower() for arm in arms]
-    alike = [arm for arm in arms if folded.count(arm.lower()) > 1]
-    if alike:
-        yield f"tells its arms {' and '.join(alike)} apart by case alone: rename one"
+        yield f"has the concurrency key '{step.key}', which is not enforced across peers: use placement run"
+    custom = sorted(step.resources.keys() - MACHINE)
+    if custom:
+        yield f"uses per-machine resources ({', '.join(custom)}): use placement run, or labels"
+    # GitHub Actions expressions compare strings case-insensitively.
+    branches = arms_of(step) if step.type == "conditional" else ()
+    folded = [branch.lower() for branch in branches]
+    ambiguous = [branch for branch in branches if folded.count(branch.lower()) > 1]
+    if ambiguous:
+        yield f"has branches {' and '.join(ambiguous)}, which differ only by case: rename one"
 
 
 def _id_problems(spec: WorkflowSpec) -> Iterator[str]:
     folded: dict[str, str] = {}
     for step in spec.steps:
         if id_problem(step.id) is not None:
-            yield f"the step id '{step.id}' cannot be that of a job (100 characters, or beginning with __): rename it"
+            yield f"step id '{step.id}' is not a valid job id (it has 100 characters or starts with __): rename it"
         other = folded.setdefault(step.id.lower(), step.id)
         if other != step.id:
-            yield f"the ids '{other}' and '{step.id}' differ by case alone: rename one"
+            yield f"step ids '{other}' and '{step.id}' differ only by case: rename one"
 
 
 def _job_notes(spec: WorkflowSpec) -> Iterator[str]:
     if spec.max_parallel:
-        yield "max_parallel bounds the steps of one engine: on peers their slots bound them"
+        yield "max_parallel is ignored: parallelism is limited by the peers' slots"
     if spec.fail_fast:
-        yield "fail_fast is not done: after a failure steps that do not need the failed one still run"
+        yield "fail_fast is ignored: after a failure, steps that do not depend on the failed step still run"
     if spec.timeout_s is not None:
-        yield f"the time limit of {spec.timeout_s:g} s holds for each step by itself"
-    unlike = {
-        "priority: all steps of a run have that of the run": [
+        yield f"the timeout of {spec.timeout_s:g} s applies to each step separately"
+    ignored_settings = {
+        "priority is ignored: all steps use the priority of the run": [
             step.id for step in spec.steps if step.priority != spec.priority
         ],
-        "queue_timeout: a step waits for a peer for as long as it takes": [
+        "queue_timeout is ignored: steps wait for a peer indefinitely": [
             step.id for step in spec.steps if step.queue_timeout_s is not None
         ],
-        "resources: peers have slots instead": [step.id for step in spec.steps if step.resources],
+        "resources are ignored: peers use slots instead": [step.id for step in spec.steps if step.resources],
     }
-    for text, named in unlike.items():
-        if named:
-            yield f"{text} (of {', '.join(named[:NAMED_MAX])}{', …' if len(named) > NAMED_MAX else ''})"
+    for text, step_ids in ignored_settings.items():
+        if step_ids:
+            yield f"{text} (affects {', '.join(step_ids[:NAMED_MAX])}{', …' if len(step_ids) > NAMED_MAX else ''})"

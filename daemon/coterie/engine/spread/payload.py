@@ -1,7 +1,7 @@
-"""Makes the payload by which a run's event hands its jobs the workflow, its inputs, and results that a step reads.
+"""Builds and reads the event payload that carries a workflow and its inputs to the jobs of a run.
 
-The event comes to a step as a file, so neither a shell nor an expression ever reads what stands in it, and no limit of
-an environment applies.
+A step receives the event as a file, so its content is never interpreted by a shell or an expression, and it is not
+subject to size limits on environment variables.
 """
 
 import json
@@ -19,52 +19,61 @@ from coterie_protocols.errors import UserError
 KEY: Final = "coterie"
 SCHEMA: Final = "coterie.spread/1"
 SCHEMA_OF_VALUES: Final = "coterie.spread/2"
-"""The same with arguments that JSON lacks (functions/values.py). Older peers refuse it: they would pass other ones."""
+"""The schema for workflows with non-JSON arguments (see functions/values.py).
+
+Older peers reject it, because they would pass the wrong arguments.
+"""
 
 STEP_VARIABLE: Final = "COTERIE_STEP"
-"""Names the step that a job is to carry out; a job without it carries out the whole workflow."""
+"""The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""
 
 OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error")
-"""Of each job. `state`: completed, failed, skipped. `arm`: what a conditional chose. `result`: JSON. `value`: the same
-for functions, where JSON lacks something; older peers neither tell nor read it."""
+"""The outputs of each job.
+
+- `state`: completed, failed or skipped.
+- `arm`: the branch that a conditional step chose.
+- `result`: the result as JSON.
+- `value`: the result as functions receive it, if JSON cannot represent it. Older peers do not write or read this.
+- `error`: the failure message.
+"""
 
 COMMAND: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.engine.remote_step'
 
 
 def payload_of(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
-    """The event of the run."""
+    """Build the event payload of a run."""
     workflow = spec_to_json(spec)
     schema = SCHEMA_OF_VALUES if holds_values(workflow) else SCHEMA
     return {KEY: {"schema": schema, "workflow": workflow, "inputs": dict(inputs)}}
 
 
 def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json]]:
-    """The workflow and its inputs. Raises UserError where the event holds none that this version can carry out."""
-    handed = cast("dict[str, Any]", event).get(KEY) if isinstance(event, dict) else None
-    if not isinstance(handed, dict):
+    """Return the workflow and its inputs. Raise UserError if the event has no workflow that this version supports."""
+    payload = cast("dict[str, Any]", event).get(KEY) if isinstance(event, dict) else None
+    if not isinstance(payload, dict):
         raise UserError(
-            "the event of this run holds no workflow of the engine", "it is made by `coterie workflow submit`"
+            "the event of this run does not contain an engine workflow", "start the run with `coterie workflow submit`"
         )
-    document = cast("dict[str, Any]", handed)
+    document = cast("dict[str, Any]", payload)
     if document.get("schema") not in (SCHEMA, SCHEMA_OF_VALUES):
         raise UserError(
-            f"the workflow was handed over as {document.get('schema')!r}, and this peer knows {SCHEMA_OF_VALUES}",
-            "bring the peers to one version of coterie",
+            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_OF_VALUES}",
+            "upgrade all peers to the same version of coterie",
         )
     return spec_from_json(document["workflow"]), dict(document["inputs"])
 
 
 def read_json(path: Path) -> object:
-    """Reads a JSON file that the runner wrote. Raises UserError."""
+    """Read a JSON file written by the runner. Raise UserError if it is unreadable."""
     try:
         value: object = json.loads(path.read_bytes())
     except (OSError, ValueError) as error:
-        raise UserError(f"{path} cannot be read: {error}", "this is for steps of jobs, as a run has them") from None
+        raise UserError(f"cannot read {path}: {error}", "this command only works as a step of a job") from None
     return value
 
 
 def with_nested(step: StepSpec) -> Iterator[StepSpec]:
-    """The step, and what it runs for each item if it is a map, however deep."""
+    """Yield the step and, if it is a map step, its nested steps at every depth."""
     yield step
     inner = step.config.get("step")
     if step.type == "map" and isinstance(inner, Mapping):
@@ -72,22 +81,22 @@ def with_nested(step: StepSpec) -> Iterator[StepSpec]:
 
 
 def steps_read(step: StepSpec, spec: WorkflowSpec) -> tuple[str, ...]:
-    """The steps whose results the step reads: its needs, then other steps of the workflow that it names, each once."""
-    named = set[str]().union(*map(_named, with_nested(step)))
-    others = [each.id for each in spec.steps if each.id in named and each.id != step.id]
+    """Return the IDs of the steps whose results this step reads: its needs, then other referenced steps, each once."""
+    referenced = set[str]().union(*map(_named, with_nested(step)))
+    others = [other.id for other in spec.steps if other.id in referenced and other.id != step.id]
     return tuple(dict.fromkeys((*step.needs, *others)))
 
 
 def _named(step: StepSpec) -> set[str]:
-    read = references(step.config)
+    used = references(step.config)
     for expression in _bare_expressions(step):
-        read |= condition_references(expression)
+        used |= condition_references(expression)
     arguments = binding.references([step.config.get("args"), step.config.get("kwargs")])
-    return {*read.steps, *read.needs, *arguments}
+    return {*used.steps, *used.needs, *arguments}
 
 
 def _bare_expressions(step: StepSpec) -> Iterator[str]:
-    """The texts that are expressions without `${{ }}`."""
+    """Yield the step's expressions that are written without `${{ }}`."""
     yield step.if_
     expression = step.config.get("expression")
     if step.type == "process" and isinstance(expression, str):
@@ -101,5 +110,5 @@ def _bare_expressions(step: StepSpec) -> Iterator[str]:
 
 
 def nested_steps(spec: WorkflowSpec) -> Iterator[tuple[StepSpec, StepSpec]]:
-    """Each step with itself, and with what it runs for each item."""
+    """Yield (step, inner) for each step, where `inner` is the step itself and then each of its nested steps."""
     return ((step, inner) for step in spec.steps for inner in with_nested(step))

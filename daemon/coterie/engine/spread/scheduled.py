@@ -1,4 +1,4 @@
-"""Translates a workflow of the engine into a GitHub Actions file that starts at the times of a schedule."""
+"""Translates an engine workflow into a GitHub Actions workflow file that runs on a schedule."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -19,7 +19,7 @@ export GITHUB_EVENT_PATH="$RUNNER_TEMP/workflow.json"
 """
 _LOOK: Final = """\
 command -v %s > /dev/null || {
-  echo "::error::Jobs here do not see "%s". Name its folder in the setting isolation_shows."
+  echo "::error::Jobs on this machine cannot access "%s". Add its directory to the isolation_shows setting."
   exit 1
 }
 """
@@ -36,22 +36,23 @@ def scheduled(
     env: Mapping[str, str],
     source: bool,
 ) -> str:
-    """The text of the file; a machine with these labels carries out all of it. `python` runs its functions.
+    """Return a workflow file that runs the whole workflow on one machine with `labels`.
 
-    `env` are variables for the steps, which may hold expressions of runs: secrets come by them.
+    `python` is the interpreter for its functions. `env` holds environment variables for the steps. They may contain
+    GitHub Actions expressions, which is how secrets are passed.
 
-    The event of a schedule holds nothing, so the step brings the workflow along and hands it on in the event's place:
-    peers of all releases can carry that out. Raises InvalidWorkflow, BadInputs, CannotSpread.
+    A schedule event has no payload, so the script embeds the workflow and substitutes it for the event file. This works
+    on peers of every release. Raise InvalidWorkflow, BadInputs or CannotDistribute.
     """
-    sheet = spread(spec, inputs, placement="run", source=source)
-    document: dict[str, Any] = json.loads(sheet.text)
+    plan = spread(spec, inputs, placement="run", source=source)
+    document: dict[str, Any] = json.loads(plan.text)
     zone = {"timezone": timezone} if timezone else {}
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
     job = document["jobs"][WHOLE]
     job["runs-on"] = [ANY_PEER, *labels]
     if env:
         job["steps"][-1]["env"] = dict(env)
-    job["steps"][-1]["run"] = _SCRIPT % (_look_for(python), _plain_json(sheet.payload))
+    job["steps"][-1]["run"] = _SCRIPT % (_look_for(python), _plain_json(plan.payload))
     return json.dumps(document, ensure_ascii=False, indent=1)
 
 
@@ -60,5 +61,5 @@ def _look_for(python: str | None) -> str:
 
 
 def _plain_json(payload: Mapping[str, Json]) -> str:
-    """Writes a payload in one line, and without anything that the run would take for an expression of its own."""
+    """Serialize a payload on one line, escaping anything that the runner would evaluate as an expression."""
     return json.dumps(payload, ensure_ascii=False, separators=(",", ":")).replace("${{", "$\\u007b{")

@@ -1,4 +1,4 @@
-"""The work of a job: read from its environment, made an execution of its own, and reported to the run."""
+"""The job side of a distributed run: reads its assignment, builds a local execution and reports the outcome."""
 
 import json
 import secrets
@@ -18,10 +18,10 @@ from coterie_protocols.errors import UserError
 
 NULL: Final = "null"
 PRIVATE: Final = frozenset({STEP_VARIABLE, "GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STATE"})
-"""Variables by which the job's process speaks with its runner: what it starts has no part in that."""
+"""Variables that the job's process uses to communicate with the runner. Child processes do not inherit them."""
 
 RESULT_BYTES_MAX: Final = 3 * OUTPUT_CHARS_MAX
-"""The size in UTF-8: the event that tells of the job has room for 64 KiB with everything."""
+"""Maximum size of a result in UTF-8. The entire event that reports a job must fit in 64 KiB."""
 
 ERROR_CHARS_MAX: Final = 1000
 SUCCESSES: Final = frozenset({"completed", "skipped"})
@@ -30,41 +30,43 @@ MS: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class NeededJob:
-    """The end of a needed step's job, and its outputs."""
+    """The result and outputs of a dependency's job."""
 
     result: Status
     outputs: Mapping[str, str]
 
 
 def part_of(spec: WorkflowSpec, step: StepSpec) -> WorkflowSpec:
-    """The step and those that it reads, which have ended: their place is kept, and their work is not in it.
+    """Return a workflow that contains `step` and stubs for the finished steps whose results it reads.
 
-    The arms of the step were looked at before its job started, and its peer has room for it.
+    The step's branch conditions and resources are dropped, because they were checked before its job started.
     """
-    handed = set(steps_read(step, spec))
+    required_ids = set(steps_read(step, spec))
     steps = tuple(
-        replace(each, arms={}, resources={}, queue_timeout_s=None) if each.id == step.id else _stub(each, handed)
-        for each in spec.steps
-        if each.id == step.id or each.id in handed
+        replace(other, arms={}, resources={}, queue_timeout_s=None)
+        if other.id == step.id
+        else _stub(other, required_ids)
+        for other in spec.steps
+        if other.id == step.id or other.id in required_ids
     )
     return replace(spec, steps=steps, outputs={}, max_parallel=0, fail_fast=False, timeout_s=None)
 
 
-def _stub(step: StepSpec, handed: set[str]) -> StepSpec:
-    needs = tuple(need for need in step.needs if need in handed)
+def _stub(step: StepSpec, required_ids: set[str]) -> StepSpec:
+    needs = tuple(need for need in step.needs if need in required_ids)
     return StepSpec(step.id, "process", needs, step.name, {"expression": NULL}, merge="ended")
 
 
 def rows_of(part: WorkflowSpec, step: str, needs: Mapping[str, NeededJob], attempt: int) -> list[StepRow]:
-    """The journal of that execution as of now: the others have ended, and earlier attempts of `step` were lost.
+    """Build the initial journal rows: the other steps have finished, and earlier attempts of `step` were lost.
 
-    An attempt is lost with the peer that made it, as it is with an engine that dies.
+    An attempt on a peer that failed is treated like an attempt in an engine that crashed.
     """
     now_ms = time.time_ns() // 1_000_000
     rows: list[StepRow] = []
-    for position, each in enumerate(part.steps):
-        if each.id != step:
-            rows.append(replace(_row(position, needs.get(each.id)), ended_ms=now_ms))
+    for position, other in enumerate(part.steps):
+        if other.id != step:
+            rows.append(replace(_row(position, needs.get(other.id)), ended_ms=now_ms))
         elif attempt > 1:
             lost = min(attempt - 1, LOST_MAX - 1)
             rows.append(StepRow(position, "running", attempt=lost, lost=lost - 1, ready_ms=now_ms, started_ms=now_ms))
@@ -73,7 +75,7 @@ def rows_of(part: WorkflowSpec, step: str, needs: Mapping[str, NeededJob], attem
 
 def _row(position: int, need: NeededJob | None) -> StepRow:
     if need is None:
-        raise UserError("the run does not tell what a need of this step came to", "submit it again")
+        raise UserError("the result of a dependency of this step is missing", "submit the workflow again")
     state, arm = need.outputs.get("state", ""), need.outputs.get("arm")
     if need.result == "skipped" or (need.result == "success" and state == "skipped"):
         return StepRow(position, "skipped")
@@ -88,9 +90,10 @@ def _row(position: int, need: NeededJob | None) -> StepRow:
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The work of one job. `step` is empty for a whole workflow; `attempt` counts the peers that began it, from 1.
+    """The work assigned to one job.
 
-    Implements `Folders`: steps find the job's checkout, and its folder for what is temporary.
+    `step` is empty if the job runs the whole workflow. `attempt` is the number of times that a peer has started the
+    job. Implements `DirectoryProvider` with the job's checkout and temporary directory.
     """
 
     spec: WorkflowSpec
@@ -106,25 +109,25 @@ class Work:
     env: Mapping[str, str]
 
     def part(self) -> WorkflowSpec:
-        """The part of the workflow that this job carries out. Raises UserError if the workflow has no such step."""
+        """Return the part of the workflow that this job runs. Raise UserError if the step does not exist."""
         if not self.step:
             return self.spec
         for step in self.spec.steps:
             if step.id == self.step:
                 return part_of(self.spec, step)
-        raise UserError(f"the workflow {self.spec.id} has no step '{self.step}'", "submit it again")
+        raise UserError(f"the workflow {self.spec.id} has no step '{self.step}'", "submit the workflow again")
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """The folder from which functions are imported, and in which scripts run."""
+        """Return the directory from which functions are imported and in which scripts run."""
         return self.checkout
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """Gone with the job."""
+        """Return the temporary directory, which is deleted with the job."""
         return self.temporary
 
 
-def read_work(environ: Mapping[str, str], here: Path) -> Work:
-    """Reads the runner's variables; `here` is the folder of the step. Raises UserError."""
+def read_work(environ: Mapping[str, str], cwd: Path) -> Work:
+    """Read the assignment from the runner's environment variables. Raise UserError if one is missing."""
     try:
         spec, inputs = read_payload(read_json(Path(environ["GITHUB_EVENT_PATH"])))
         return Work(
@@ -135,20 +138,21 @@ def read_work(environ: Mapping[str, str], here: Path) -> Work:
             run=environ["COTERIE_RUN"],
             attempt=int(environ["COTERIE_ATTEMPT"]),
             submitter=environ.get("GITHUB_ACTOR", ""),
-            checkout=here,
+            checkout=cwd,
             temporary=Path(environ["RUNNER_TEMP"]),
             output=Path(environ["GITHUB_OUTPUT"]),
             env={name: value for name, value in environ.items() if name not in PRIVATE},
         )
-    except KeyError as missing:
+    except KeyError as error:
         raise UserError(
-            f"the variable {missing.args[0]} is not set", "this is for steps of jobs: see `coterie workflow submit`"
+            f"environment variable {error.args[0]} is not set",
+            "this command only works as a step of a job: see `coterie workflow submit`",
         ) from None
 
 
 def _needs(document: object) -> dict[str, NeededJob]:
-    known = cast("dict[str, dict[str, Any]]", document)
-    return {id_: NeededJob(need["result"], need["outputs"]) for id_, need in known.items()}
+    needs = cast("dict[str, dict[str, Any]]", document)
+    return {id_: NeededJob(need["result"], need["outputs"]) for id_, need in needs.items()}
 
 
 Write = Callable[[str], None]
@@ -156,7 +160,11 @@ Write = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class StepReport:
-    """The end of a step. `result` is JSON, `value` what functions get where that differs; `error` why it failed."""
+    """The outcome of a step.
+
+    `result` is JSON. `value` is the encoding for functions, if that differs from `result`. `error` is the reason for a
+    failure.
+    """
 
     state: Literal["completed", "failed", "skipped", "cancelled"]
     arm: str = ""
@@ -166,47 +174,48 @@ class StepReport:
 
     @property
     def ok(self) -> bool:
-        """Is its job a success?"""
+        """Whether the job should succeed."""
         return self.state in SUCCESSES
 
-    def fitting(self, what: str) -> "StepReport":
-        """Itself, or a failure where a job cannot tell so much; `what` is what returned it."""
+    def fitting(self, subject: str) -> "StepReport":
+        """Return this report, or a failure if the result is too large for job outputs. `subject` names its producer."""
         size = len(self.result.encode()) + len(self.value)
         if max(len(self.result), len(self.value)) <= OUTPUT_CHARS_MAX and size <= RESULT_BYTES_MAX:
             return self
         error = (
-            f"{what} returned {len(self.result)} characters ({size} bytes) of JSON, and a job can hand on "
-            f"{OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write it where all peers can read it and "
-            "return its address, or submit with placement run"
+            f"{subject} returned {len(self.result)} characters ({size} bytes) of JSON, but job outputs are limited "
+            f"to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write the data to shared storage and "
+            "return its location, or submit with placement run"
         )
         return replace(self, state="failed", arm="", result=NULL, value="", error=error)
 
     def write(self, path: Path) -> None:
-        """Appends the outputs to the file that GITHUB_OUTPUT names. Source: docs.github.com, "Workflow commands"."""
-        mark = f"end-{secrets.token_hex(16)}"
+        """Append the outputs to the GITHUB_OUTPUT file. Source: docs.github.com, "Workflow commands"."""
+        delimiter = f"end-{secrets.token_hex(16)}"
         outputs = {"state": self.state, "arm": self.arm, "result": self.result}
         outputs["error"] = self.error[:ERROR_CHARS_MAX]
         if self.value:
             outputs["value"] = self.value
         with path.open("a", encoding="utf-8") as file:
             for name, value in outputs.items():
-                file.write(f"{name}<<{mark}\n{value}\n{mark}\n")
+                file.write(f"{name}<<{delimiter}\n{value}\n{delimiter}\n")
 
 
 def whole_result(outputs: Mapping[str, Json]) -> str:
-    """The outputs of a workflow as one text."""
+    """Serialize the outputs of a workflow as compact JSON."""
     return json.dumps(dict(outputs), ensure_ascii=False, separators=(",", ":"))
 
 
 def command(name: str, text: str) -> str:
-    """A line by which a step speaks to its runner. Source: docs.github.com, "Workflow commands"."""
+    """Format a workflow command for the runner. Source: docs.github.com, "Workflow commands"."""
     return f"::{name}::" + text.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
 
 
 class StepPrinter:
-    """Implements `OutputSink` and `Observer`, for a job that carries out `step`, or a whole workflow where it is empty.
+    """Prints a job's output and progress. Implements `OutputSink` and `ExecutionObserver`.
 
-    Of a whole workflow each line begins with the step that it is of. Why the job fails is not told here.
+    If `step` is empty, the job runs the whole workflow and each line is prefixed with its step. The caller reports the
+    error that fails the job.
     """
 
     def __init__(self, write: Write, step: str) -> None:
@@ -216,16 +225,16 @@ class StepPrinter:
         self._started: set[tuple[str, int, int]] = set()
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
-        """One line of a step's output."""
+        """Print one line of a step's output."""
         self._write(self._of(step, text))
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
-        """Lines are told as they come."""
+        """Do nothing, since lines are not buffered."""
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Tells of attempts that failed, and of steps that started and ended."""
+        """Print failed attempts and, for a whole workflow, the start and end of each step."""
         for note in notes:
             if note.kind == "failed" and note.position is not None:
                 self._failed(live.steps.id(note.position), note)
@@ -235,13 +244,13 @@ class StepPrinter:
 
     def _failed(self, step: str, note: KeptNote) -> None:
         body = note.body
-        what = f"{step}: {body['class']}: {body['message']}"
+        message = f"{step}: {body['class']}: {body['message']}"
         retry_at_ms = body["retry_at_ms"]
         if retry_at_ms is not None:
             wait_s = max(0, retry_at_ms - note.at_ms) / MS
-            self._write(command("warning", f"{what} (attempt {body['attempt']}; the next in {wait_s:.1f} s)"))
+            self._write(command("warning", f"{message} (attempt {body['attempt']}; retrying in {wait_s:.1f} s)"))
         elif step != self._step:
-            self._write(command("warning", what))
+            self._write(command("warning", message))
 
     def _of(self, step: str, text: str) -> str:
         return f"[{step}] {text}" if self._whole else text
@@ -255,8 +264,8 @@ class StepPrinter:
                     self._started.add(key)
                     self._write(f"[{step}] started" + (f", attempt {row.attempt}" if row.attempt > 1 else ""))
             case "completed" | "failed" | "cancelled":
-                took_s = ((row.ended_ms or 0) - (row.started_ms or row.ended_ms or 0)) / MS
-                self._write(f"[{step}] {row.state} in {took_s:.1f} s")
+                duration_s = ((row.ended_ms or 0) - (row.started_ms or row.ended_ms or 0)) / MS
+                self._write(f"[{step}] {row.state} in {duration_s:.1f} s")
             case "skipped":
                 self._write(f"[{step}] skipped" + (f": {row.reason}" if row.reason else ""))
             case _:
