@@ -1,1 +1,1 @@
-"""The types of steps, one file each; `factory.py` loads a type on first use. When a step runs is not decided here."""
+"""The built-in step types, one per module. `factory.py` loads each on first use. Scheduling happens elsewhere."""

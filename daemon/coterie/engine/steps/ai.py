@@ -1,4 +1,4 @@
-"""Steps that ask a language model at any OpenAI-compatible server: `type: ai`."""
+"""`type: ai` steps, which query a language model on any OpenAI-compatible server."""
 
 import json
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
@@ -20,23 +20,25 @@ if TYPE_CHECKING:
 ANSWER_CHARS_MAX: Final = 4 * 1024 * 1024
 SCHEMA_ATTEMPTS_MAX: Final = 20
 STEPS_REMEMBERED_MAX: Final = 10_000
-"""The failed steps whose use is remembered for their next tries."""
+"""Maximum number of failed steps whose usage is retained for their retries."""
 
 LIMIT: Final = "max_tokens"
 LIMIT_OF_THINKING: Final = "max_completion_tokens"
-"""The name of the same limit for models that think first: their servers refuse the other, and name this one."""
+"""The token limit's name for reasoning models. Their servers reject `max_tokens` with an error that names this key."""
 
 _FENCE: Final = "```"
 _NO_LIMITS: Final = Budget.model_validate({})
 
 
 class Message(BaseModel):
-    """One message of the conversation."""
+    """A message in the conversation."""
 
     model_config = ConfigDict(extra="allow")
 
-    role: Literal["system", "developer", "user", "assistant", "tool"] = Field(description="Who says it.")
-    content: str | list[dict[str, Any]] = Field(description="A text, or parts (text, images) as the server takes them.")
+    role: Literal["system", "developer", "user", "assistant", "tool"] = Field(description="The author of the message.")
+    content: str | list[dict[str, Any]] = Field(
+        description="Text, or a list of content parts (text, images) in the server's format."
+    )
 
 
 class AiConfig(BaseModel):
@@ -44,33 +46,41 @@ class AiConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    base_url: str = Field(description="The server's URL up to /chat/completions: http://127.0.0.1:11434/v1")
-    model: str = Field(min_length=1, description="The model's name, as the server has it.")
-    prompt: str | None = Field(None, description="What is asked.")
-    system: str | None = Field(None, description="What the model is told beforehand.")
-    messages: list[Message] | None = Field(None, min_length=1, description="A whole conversation, in place of prompt.")
+    base_url: str = Field(
+        description="The server's URL without /chat/completions, for example http://127.0.0.1:11434/v1."
+    )
+    model: str = Field(min_length=1, description="The name of the model on the server.")
+    prompt: str | None = Field(None, description="The user prompt.")
+    system: str | None = Field(None, description="The system prompt.")
+    messages: list[Message] | None = Field(None, min_length=1, description="A full conversation, instead of `prompt`.")
     api_key_env: str | None = Field(
-        None, pattern=r"^[A-Za-z_][A-Za-z0-9_]*$", description="The environment variable that holds the key."
+        None, pattern=r"^[A-Za-z_][A-Za-z0-9_]*$", description="The environment variable that contains the API key."
     )
-    stream: bool = Field(True, description="Whether the answer comes in pieces, each of them a sign of life.")
-    json_schema: dict[str, Any] | None = Field(None, description="A JSON Schema that the answer must fit.")
+    stream: bool = Field(True, description="Whether to stream the response. Each chunk counts as a heartbeat.")
+    json_schema: dict[str, Any] | None = Field(None, description="A JSON Schema that the response must match.")
     schema_attempts: int = Field(
-        3, ge=1, le=SCHEMA_ATTEMPTS_MAX, description="How often at most it is asked for an answer that fits."
+        3,
+        ge=1,
+        le=SCHEMA_ATTEMPTS_MAX,
+        description="The maximum number of requests made to get a response that matches `json_schema`.",
     )
-    temperature: float | None = Field(None, ge=0, le=10, description="How much chance there is in the answer.")
-    max_tokens: int | None = Field(None, ge=1, description="How long the answer may be, in tokens.")
+    temperature: float | None = Field(
+        None, ge=0, le=10, description="The sampling temperature. Higher values make the response more random."
+    )
+    max_tokens: int | None = Field(None, ge=1, description="The maximum length of the response, in tokens.")
     extra: dict[str, Any] = Field(
-        default_factory=dict, description="Further members of the request (top_p, seed); null leaves one out."
+        default_factory=dict,
+        description="Additional request fields, such as top_p or seed. A null value removes the field.",
     )
-    budget: Budget | None = Field(None, description="What the step may use up.")
-    connect_timeout: PositiveDuration = Field(10.0, description="How long connecting may take.")
-    read_timeout: PositiveDuration = Field(300.0, description="How long the server may be silent.")
+    budget: Budget | None = Field(None, description="Limits on the step's requests, tokens and cost.")
+    connect_timeout: PositiveDuration = Field(10.0, description="The timeout for connecting to the server.")
+    read_timeout: PositiveDuration = Field(300.0, description="The maximum time to wait for data from the server.")
 
     @field_validator("base_url")
     @classmethod
     def _absolute(cls, url: str) -> str:
         if not url.startswith(("http://", "https://")):
-            raise ValueError(f"should begin with http:// or https://, not {url!r}")
+            raise ValueError(f"should start with http:// or https://, not {url!r}")
         return url.rstrip("/").removesuffix("/chat/completions")
 
     @field_validator("json_schema")
@@ -80,15 +90,15 @@ class AiConfig(BaseModel):
 
         problem = None if schema is None else schema_problem(schema)
         if problem is not None:
-            raise ValueError(f"is no JSON Schema: {problem}")
+            raise ValueError(f"is not a valid JSON Schema: {problem}")
         return schema
 
     @field_validator("extra")
     @classmethod
     def _really_extra(cls, extra: dict[str, Any]) -> dict[str, Any]:
-        own = sorted({"model", "messages", "stream"} & extra.keys())
-        if own:
-            raise ValueError(f"should not have '{own[0]}', which is a field of its own")
+        reserved = sorted({"model", "messages", "stream"} & extra.keys())
+        if reserved:
+            raise ValueError(f"should not contain '{reserved[0]}', which is a separate field of the step")
         return extra
 
     @model_validator(mode="after")
@@ -96,11 +106,11 @@ class AiConfig(BaseModel):
         if (self.prompt is None) == (self.messages is None):
             raise ValueError("exactly one of 'prompt' and 'messages' must be given")
         if self.system is not None and self.messages is not None:
-            raise ValueError("'system' goes with 'prompt'; 'messages' have it as a message with 'role: system'")
+            raise ValueError("'system' requires 'prompt'; with 'messages', add a message with 'role: system' instead")
         return self
 
     def conversation(self) -> list[dict[str, Json]]:
-        """The messages to begin with."""
+        """Return the initial messages of the conversation."""
         if self.messages is not None:
             return [message.model_dump() for message in self.messages]
         system = [] if self.system is None else [{"role": "system", "content": self.system}]
@@ -108,7 +118,10 @@ class AiConfig(BaseModel):
 
 
 class AiExecutor(StepExecutor[AiConfig]):
-    """Asks, and asks again for an answer that fits the schema. Returns text or data, usage, model, finish_reason."""
+    """Queries a model, repeating the request until the response matches the schema, if there is one.
+
+    The result has `text` or `data`, and `usage`, `model` and `finish_reason`.
+    """
 
     config_model: ClassVar[type[BaseModel]] = AiConfig
 
@@ -118,17 +131,20 @@ class AiExecutor(StepExecutor[AiConfig]):
         self._thinking: set[str] = set()
 
     async def execute(self, call: StepCall[AiConfig]) -> Json:
-        """Raises BudgetUsedUp; ValidationFailure where no answer fits; StepFailed for what the server refuses."""
-        used = self._used_before(call.idempotency_key)
+        """Query the model and return the step's result.
+
+        Raise BudgetExhausted, ValidationFailure if no response matches the schema, or StepFailed for a server error.
+        """
+        usage = self._used_before(call.idempotency_key)
         client = await self.services.resources.get(HttpClient)
         headers = self._headers(call.config, call.idempotency_key)
-        question = _ModelQuestion(client, call, headers, used, self._thinking)
-        result = await question.answer()
+        query = _ModelQuestion(client, call, headers, usage, self._thinking)
+        result = await query.answer()
         self._used.discard(call.idempotency_key)
         return result
 
     def _used_before(self, key: str) -> Used:
-        """The usage of the step's earlier tries; lost with the engine, so a restart gives the step its budget anew."""
+        """Return the usage of the step's previous attempts. It is not persisted, so a restart resets the budget."""
         return self._used.get(key) or self._used.put(key, Used())
 
     def _headers(self, config: AiConfig, key: str) -> dict[str, str]:
@@ -137,48 +153,48 @@ class AiExecutor(StepExecutor[AiConfig]):
             return headers
         secret = self.services.resources.settings.env.get(config.api_key_env, "").strip()
         if not secret:
-            message = f"the environment variable {config.api_key_env} (api_key_env) is not set where the engine runs"
+            message = f"environment variable {config.api_key_env} (api_key_env) is not set in the engine's environment"
             raise ConfigurationFailure(message, detail="")
         return {**headers, "Authorization": f"Bearer {secret}"}
 
 
 class _ModelQuestion:
-    """One attempt of one step. `thinking` are the models that are known to want LIMIT_OF_THINKING."""
+    """One attempt of an `ai` step. `reasoning_models` are known to require REASONING_TOKEN_LIMIT_KEY."""
 
     def __init__(
         self,
         client: HttpClient,
         call: StepCall[AiConfig],
         headers: dict[str, str],
-        used: Used,
-        thinking: set[str],
+        usage: Used,
+        reasoning_models: set[str],
     ) -> None:
-        self._thinking = thinking
+        self._thinking = reasoning_models
         self._client = client
         self._call = call
         self._config = call.config
         self._headers = headers
-        self._used = used
+        self._used = usage
         self._messages = call.config.conversation()
 
     async def answer(self) -> Json:
         schema = self._config.json_schema
-        answer = await self._ask()
+        completion = await self._ask()
         if schema is None:
-            return {"text": answer.text, **self._about(answer)}
+            return {"text": completion.text, **self._about(completion)}
         for _ in range(self._config.schema_attempts - 1):
-            data, problem = _fitting(answer.text, schema)
+            data, problem = _fitting(completion.text, schema)
             if not problem:
-                return {"data": data, **self._about(answer)}
-            self._call.log(f"The answer does not fit the schema: {problem}")
-            self._messages += _correction(answer.text, problem)
-            answer = await self._ask()
-        data, problem = _fitting(answer.text, schema)
+                return {"data": data, **self._about(completion)}
+            self._call.log(f"The response does not match the schema: {problem}")
+            self._messages += _correction(completion.text, problem)
+            completion = await self._ask()
+        data, problem = _fitting(completion.text, schema)
         if problem:
-            times = self._config.schema_attempts
-            none = f"none of {times} answers fits" if times > 1 else "the answer does not fit"
-            raise ValidationFailure(f"{none} the schema: {problem}", detail=answer.text)
-        return {"data": data, **self._about(answer)}
+            attempts = self._config.schema_attempts
+            summary = f"none of {attempts} responses matches" if attempts > 1 else "the response does not match"
+            raise ValidationFailure(f"{summary} the schema: {problem}", detail=completion.text)
+        return {"data": data, **self._about(completion)}
 
     async def _ask(self) -> AiAnswer:
         budget = self._config.budget or _NO_LIMITS
@@ -192,7 +208,7 @@ class _ModelQuestion:
             return await self._asked(budget, chars)
 
     async def _asked(self, budget: Budget, chars: int) -> AiAnswer:
-        answer = AiAnswer()
+        completion = AiAnswer()
         sent = False
         try:
             async with self._client.stream(self._request(budget, chars)) as response:
@@ -202,17 +218,17 @@ class _ModelQuestion:
                         raise _WantsOtherLimit
                     raise failure
                 sent = True
-                answer = await self._read(response, answer)
+                completion = await self._read(response, completion)
         finally:
-            if sent:  # what broke off was paid for too
-                self._used.add(answer.usage, chars, answer.size)
-        return answer
+            if sent:  # an interrupted response is billed too
+                self._used.add(completion.usage, chars, completion.size)
+        return completion
 
-    async def _read(self, response: httpx.Response, answer: AiAnswer) -> AiAnswer:
+    async def _read(self, response: httpx.Response, completion: AiAnswer) -> AiAnswer:
         if response.headers.get("Content-Type", "").startswith("text/event-stream"):
-            await read_stream(response, answer, self._call.progress, ANSWER_CHARS_MAX)
-            return answer
-        return await read_whole(response, ANSWER_CHARS_MAX)  # some servers do not stream, whatever they are asked
+            await read_stream(response, completion, self._call.progress, ANSWER_CHARS_MAX)
+            return completion
+        return await read_whole(response, ANSWER_CHARS_MAX)  # some servers ignore the request to stream
 
     def _request(self, budget: Budget, chars: int) -> dict[str, Any]:
         config = self._config
@@ -229,36 +245,36 @@ class _ModelQuestion:
                 "type": "json_schema",
                 "json_schema": {"name": "answer", "schema": config.json_schema},
             }
-        members = {name: value for name, value in {**body, **config.extra}.items() if value is not None}
+        fields = {name: value for name, value in {**body, **config.extra}.items() if value is not None}
         return {
             "method": "POST",
             "url": f"{config.base_url}/chat/completions",
             "headers": {**self._headers, "Idempotency-Key": f"{self._call.idempotency_key}/{len(self._messages)}"},
-            "content": json.dumps(members, ensure_ascii=False).encode(),
+            "content": json.dumps(fields, ensure_ascii=False).encode(),
             "timeout": timeout_of(config.connect_timeout, config.read_timeout),
         }
 
-    def _about(self, answer: AiAnswer) -> dict[str, Json]:
+    def _about(self, completion: AiAnswer) -> dict[str, Json]:
         return {
             "usage": self._used.to_json(self._config.budget),
-            "model": answer.model or self._config.model,
-            "finish_reason": answer.finish_reason,
+            "model": completion.model or self._config.model,
+            "finish_reason": completion.finish_reason,
         }
 
 
 class _WantsOtherLimit(Exception):
-    """The server refused LIMIT, and named LIMIT_OF_THINKING."""
+    """The server rejected TOKEN_LIMIT_KEY and asked for REASONING_TOKEN_LIMIT_KEY."""
 
 
 async def _refusal(response: httpx.Response) -> StepFailed:
     failure = await refusal(response)
-    if "insufficient_quota" in (failure.detail or ""):  # a 429 that no waiting helps
+    if "insufficient_quota" in (failure.detail or ""):  # a 429 that retrying cannot fix
         failure.error_class = "permission"
     return failure
 
 
 def _fitting(text: str, schema: dict[str, Any]) -> tuple[Json, str]:
-    """The answer as data, and what is wrong with it in one line, or ''."""
+    """Parse a response as JSON. Return the data and a one-line validation error, which is empty if it is valid."""
     from coterie.engine.steps.schema_errors import schema_errors, sentence
 
     try:
@@ -270,7 +286,7 @@ def _fitting(text: str, schema: dict[str, Any]) -> tuple[Json, str]:
 
 
 def _unfenced(text: str) -> str:
-    """The text without the code fence that models like to put around JSON."""
+    """Remove the Markdown code fence that models often put around JSON."""
     text = text.strip()
     if text.startswith(_FENCE) and text.endswith(_FENCE) and "\n" in text:
         return text.partition("\n")[2].removesuffix(_FENCE)
@@ -278,7 +294,7 @@ def _unfenced(text: str) -> str:
 
 
 def _correction(text: str, problem: str) -> list[dict[str, Json]]:
-    asked = (
+    prompt = (
         f"Your answer does not fit the JSON Schema: {problem}. Answer again, with the corrected JSON and nothing else."
     )
-    return [{"role": "assistant", "content": text}, {"role": "user", "content": asked}]
+    return [{"role": "assistant", "content": text}, {"role": "user", "content": prompt}]

@@ -1,4 +1,4 @@
-"""Steps that choose a branch: `type: conditional`."""
+"""`type: conditional` steps, which choose a branch."""
 
 from typing import Annotated, ClassVar, Final
 
@@ -11,24 +11,24 @@ from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 BRANCHES_MAX: Final = 100
 NO_ARM: Final = ""
-"""The choice if no branch holds and none is the default: the steps of all arms are skipped."""
+"""The result if no condition is true and there is no default branch. The steps of all branches are skipped."""
 
 
 def _text_of(value: object) -> object:
-    """YAML reads `if: true` as a boolean."""
+    """Convert a boolean to an expression string, since YAML parses `if: true` as a boolean."""
     return str(value).lower() if isinstance(value, bool) else value
 
 
 class Branch(BaseModel):
-    """One arm."""
+    """A branch of a `conditional` step."""
 
     model_config = ConfigDict(extra="forbid")
 
-    name: str = Field(min_length=1, description="The name of the arm.")
+    name: str = Field(min_length=1, description="The name of the branch.")
     if_: Annotated[str, BeforeValidator(_text_of)] | None = Field(
-        None, alias="if", description="An expression; without one it is the default arm."
+        None, alias="if", description="The condition, as an expression. A branch without one is the default."
     )
-    then: list[str] = Field(default_factory=list, description="The ids of the steps that run if it is chosen.")
+    then: list[str] = Field(default_factory=list, description="The IDs of the steps that run if this branch is chosen.")
 
     @field_validator("if_")
     @classmethod
@@ -45,34 +45,36 @@ class ConditionalConfig(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     branches: list[Branch] = Field(
-        min_length=1, max_length=BRANCHES_MAX, description="Tried in their order; the first that holds is chosen."
+        min_length=1,
+        max_length=BRANCHES_MAX,
+        description="The branches, evaluated in order. The first whose condition is true is chosen.",
     )
 
     @model_validator(mode="after")
     def _consistent(self) -> "ConditionalConfig":
         names = [branch.name for branch in self.branches]
-        if twice := sorted({name for name in names if names.count(name) > 1}):
-            raise ValueError(f"two branches are named '{twice[0]}'")
+        if duplicates := sorted({name for name in names if names.count(name) > 1}):
+            raise ValueError(f"duplicate branch name '{duplicates[0]}'")
         for branch in self.branches[:-1]:
             if branch.if_ is None:
-                raise ValueError(f"the branch '{branch.name}' has no 'if': only the last may be the default")
+                raise ValueError(f"branch '{branch.name}' has no 'if': only the last branch may be the default")
         return self
 
 
 class ConditionalExecutor(StepExecutor[ConditionalConfig]):
-    """Chooses the first branch that holds; its result is the name of the arm."""
+    """Chooses the first branch whose condition is true. The step's result is the name of that branch."""
 
     config_model: ClassVar[type[BaseModel]] = ConditionalConfig
     raw_fields: ClassVar[frozenset[str]] = frozenset({"branches"})
 
     async def execute(self, call: StepCall[ConditionalConfig]) -> Chosen:
-        """The chosen arm. Raises ConfigurationFailure for an expression that cannot be evaluated."""
-        known = contexts(call.context, call.results)
+        """Return the chosen branch. Raise ConfigurationFailure if a condition cannot be evaluated."""
+        expression_contexts = contexts(call.context, call.results)
         for branch in call.config.branches:
             try:
-                chosen = branch.if_ is None or to_boolean(evaluate_condition(branch.if_, known))
+                chosen = branch.if_ is None or to_boolean(evaluate_condition(branch.if_, expression_contexts))
             except ExpressionError as error:
-                raise ConfigurationFailure(f"the branch '{branch.name}': {error.message}", detail="") from None
+                raise ConfigurationFailure(f"branch '{branch.name}': {error.message}", detail="") from None
             if chosen:
                 return Chosen(branch.name, branch.name)
         return Chosen(NO_ARM, NO_ARM)

@@ -1,4 +1,4 @@
-"""Explains to authors what is wrong with the configuration of a step."""
+"""Converts validation errors in a step's configuration to messages for workflow authors."""
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
@@ -13,27 +13,33 @@ from coterie.engine.templates import Path, has_template
 from coterie.formats.humanize import truncate
 
 SHOWN_CHARS_MAX: Final = 80
-"""The number of characters that are shown of a wrong value."""
+"""Maximum number of characters of an invalid value to show in a message."""
 
 _SHOULD: Final = "Input should be "
 _SHOULD_BE: Final = " should be "
 _CONTINUES: Final = ("should ", "is ", "has ", "cannot ")
-"""The first words of messages that are the rest of a sentence about their field."""
+"""Messages that start with one of these words are appended to the field name to form a sentence."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigProblem:
-    """A problem and its place: keys and indices from the configuration down. `at_key`: the last key itself is wrong."""
+    """A problem in a step's configuration.
+
+    Attributes:
+        path: The keys and indexes that lead from the configuration to the invalid value.
+        message: A description of the problem.
+        at_key: Whether the last key in `path` is invalid, rather than its value.
+    """
 
     path: Path
     message: str
     at_key: bool = False
 
 
-def near(name: str, known: Iterable[str]) -> str:
-    """`; did you mean 'x'?` with the known name that is most like it, or nothing."""
-    found = get_close_matches(name.lower(), list(known), n=1, cutoff=0.6)
-    return f"; did you mean '{found[0]}'?" if found else ""
+def near(name: str, candidates: Iterable[str]) -> str:
+    """Return a suffix such as `; did you mean 'x'?` for the closest candidate, or an empty string."""
+    matches = get_close_matches(name.lower(), list(candidates), n=1, cutoff=0.6)
+    return f"; did you mean '{matches[0]}'?" if matches else ""
 
 
 def problems_of(
@@ -44,25 +50,26 @@ def problems_of(
     skip_templates: bool = True,
     raw_fields: Collection[str] = (),
 ) -> list[ConfigProblem]:
-    """The errors of a model as problems, by default less those of values that hold templates: they are not known yet.
+    """Convert a pydantic error to problems. By default, ignore values with templates, which are not evaluated yet.
 
-    `known` are the names that the model has at its top, for hints; templates in `raw_fields` stay as they are.
+    `valid_names` are the model's top-level fields, used for suggestions. Errors in `raw_fields` are never ignored,
+    because templates in those fields are not evaluated.
     """
-    found: list[ConfigProblem] = []
+    problems: list[ConfigProblem] = []
     for detail in error.errors(include_url=False):
-        path, reached, templated = _walk(value, detail)
+        path, invalid_value, templated = _walk(value, detail)
         if not (templated and skip_templates and path[0] not in raw_fields):
-            _add(found, _problem(detail, path, reached, known))
-    return found
+            _add(problems, _problem(detail, path, invalid_value, known))
+    return problems
 
 
 def field_names(model: type[BaseModel]) -> list[str]:
-    """The names of a model's fields as people write them."""
+    """Return the names of a model's fields as they are written in a workflow."""
     return [field.alias or name for name, field in model.model_fields.items()]
 
 
 def path_text(path: Path) -> str:
-    """`headers.Accept` or `branches[0].then`."""
+    """Format a path, for example `headers.Accept` or `branches[0].then`."""
     text = ""
     for part in path:
         text += f"[{part}]" if isinstance(part, int) else f".{part}" if text else part
@@ -70,19 +77,19 @@ def path_text(path: Path) -> str:
 
 
 def _walk(value: Json, detail: ErrorDetails) -> tuple[Path, Json, bool]:
-    """Finds the place of an error, the value there, and whether that value or one around it holds a template.
+    """Return an error's path, the value at that path, and whether that value or an enclosing one has a template.
 
-    pydantic's own path names the members of unions too; what the value does not have is left out.
+    Pydantic's paths also include the names of union members. Parts that do not exist in the value are dropped.
     """
     path: list[str | int] = []
     missing = detail["type"] == "missing"
     for part in detail["loc"]:
         if isinstance(value, str) and has_template(value):
             return tuple(path), value, True
-        found, below = _below(value, part)
-        if found:
-            value = below
-        if found or (missing and part == detail["loc"][-1]):
+        exists, child = _below(value, part)
+        if exists:
+            value = child
+        if exists or (missing and part == detail["loc"][-1]):
             path.append(part)
     return tuple(path), value, bool(path) and not missing and has_template(value)
 
@@ -97,62 +104,65 @@ def _below(value: Json, part: str | int) -> tuple[bool, Json]:
     return False, None
 
 
-def _problem(detail: ErrorDetails, path: Path, value: Json, known: Collection[str]) -> ConfigProblem:
-    where = path_text(path)
+def _problem(detail: ErrorDetails, path: Path, value: Json, valid_names: Collection[str]) -> ConfigProblem:
+    field_path = path_text(path)
     match detail["type"]:
         case "missing":
-            return ConfigProblem(path[:-1], f"'{where}' is missing")
+            return ConfigProblem(path[:-1], f"'{field_path}' is missing")
         case "extra_forbidden":
-            hint = near(str(path[-1]), known) if len(path) == 1 else ""
-            return ConfigProblem(path, f"'{where}' is not known here{hint}", at_key=True)
+            hint = near(str(path[-1]), valid_names) if len(path) == 1 else ""
+            return ConfigProblem(path, f"unknown field '{field_path}'{hint}", at_key=True)
         case "model_type" | "dict_type" | "model_attributes_type":
-            return ConfigProblem(path, f"'{where}'{_SHOULD_BE}a map, not {_shown(value)}")
+            return ConfigProblem(path, f"'{field_path}'{_SHOULD_BE}a map, not {_shown(value)}")
         case "string_pattern_mismatch":
             pattern = detail.get("ctx", {}).get("pattern", "")
-            return ConfigProblem(path, f"'{where}' should match {pattern}, not {_shown(value)}")
+            return ConfigProblem(path, f"'{field_path}' should match {pattern}, not {_shown(value)}")
         case _:
-            return ConfigProblem(path, _sentence(where, detail["msg"], value))
+            return ConfigProblem(path, _sentence(field_path, detail["msg"], value))
 
 
-def _sentence(where: str, message: str, value: Json) -> str:
-    """Joins a message of pydantic or a validator with its place as the subject, if it is the rest of a sentence."""
+def _sentence(field_path: str, message: str, value: Json) -> str:
+    """Prefix a message from pydantic or a validator with the field's path, as its subject if it is a predicate."""
     message = message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
     message = message.replace("Input should have ", "should have ")
     if message.startswith(_SHOULD):
-        wanted = message.removeprefix(_SHOULD).replace("a valid integer", "an integer").replace("a valid ", "a ")
-        message = f"should be {wanted}, not {_shown(value)}"
-    if not where:
+        expected = message.removeprefix(_SHOULD).replace("a valid integer", "an integer").replace("a valid ", "a ")
+        message = f"should be {expected}, not {_shown(value)}"
+    if not field_path:
         return message
-    continues = message.startswith(_CONTINUES)
-    return f"'{where}' {message}" if continues else f"'{where}': {message}"
+    is_predicate = message.startswith(_CONTINUES)
+    return f"'{field_path}' {message}" if is_predicate else f"'{field_path}': {message}"
 
 
-def _add(found: list[ConfigProblem], problem: ConfigProblem) -> None:
-    """A union complains once for every member: of its complaints one is kept, the deepest or all in one sentence."""
-    for index, other in enumerate(found):
+def _add(problems: list[ConfigProblem], problem: ConfigProblem) -> None:
+    """Add a problem, merging the errors that a union reports for each member.
+
+    The deepest error wins. Type errors at the same path are combined into one message.
+    """
+    for index, other in enumerate(problems):
         if _is_vague(other, problem):
-            found[index] = problem
+            problems[index] = problem
             return
         if _is_vague(problem, other):
             return
         if other.path == problem.path and _SHOULD_BE in other.message and _SHOULD_BE in problem.message:
-            found[index] = ConfigProblem(other.path, _either(other.message, problem.message))
+            problems[index] = ConfigProblem(other.path, _either(other.message, problem.message))
             return
-    found.append(problem)
+    problems.append(problem)
 
 
 def _is_vague(problem: ConfigProblem, other: ConfigProblem) -> bool:
-    """Says it that a map or a list is none of the kind, where the other says what is wrong within?"""
+    """Return whether `problem` only rejects the type of a map or list, while `other` reports an error inside it."""
     within = len(other.path) > len(problem.path) and other.path[: len(problem.path)] == problem.path
     return within and problem.message.endswith((", not a map", ", not a list"))
 
 
 def _either(first: str, second: str) -> str:
-    """`'x' should be an integer or a list, not 'y'` of the two sentences."""
-    head, _, rest = first.partition(_SHOULD_BE)
+    """Combine two type errors into one, such as `'x' should be an integer or a list, not 'y'`."""
+    head, _, tail = first.partition(_SHOULD_BE)
     other = second.partition(_SHOULD_BE)[2].rpartition(", not ")[0]
-    wanted, _, shown = rest.rpartition(", not ")
-    return first if other in wanted else f"{head}{_SHOULD_BE}{wanted} or {other}, not {shown}"
+    expected, _, actual = tail.rpartition(", not ")
+    return first if other in expected else f"{head}{_SHOULD_BE}{expected} or {other}, not {actual}"
 
 
 def _shown(value: Json) -> str:
@@ -160,5 +170,5 @@ def _shown(value: Json) -> str:
         return "a map"
     if isinstance(value, list | tuple):
         return "a list"
-    text = "nothing" if value is None else "true" if value is True else "false" if value is False else repr(value)
+    text = "null" if value is None else "true" if value is True else "false" if value is False else repr(value)
     return truncate(text, SHOWN_CHARS_MAX)

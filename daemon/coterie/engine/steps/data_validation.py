@@ -1,4 +1,4 @@
-"""Steps that check data: `type: data_validation`."""
+"""`type: data_validation` steps, which validate data against a schema or model."""
 
 from importlib import import_module
 from itertools import islice
@@ -13,7 +13,7 @@ from coterie.engine.steps.config_problems import path_text
 from coterie.engine.steps.executor import StepCall, StepExecutor
 
 INLINE_VALUES_MAX: Final = 1000
-"""Data of more values than this is checked in a thread, so that the engine goes on meanwhile."""
+"""Data with more values than this is validated in a thread, to avoid blocking the engine."""
 
 
 class DataValidationConfig(BaseModel):
@@ -21,13 +21,13 @@ class DataValidationConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    data: Any = Field(description="What is checked, usually a template.")
+    data: Any = Field(description="The data to validate, usually a template.")
     schema_: dict[str, Any] | bool | None = Field(None, alias="schema", description="A JSON Schema (draft 2020-12).")
     model: str | None = Field(
-        None, pattern=r"^[\w.]+:[\w.]+$", description="A pydantic model, or a type, as module:Name."
+        None, pattern=r"^[\w.]+:[\w.]+$", description="A pydantic model or other type, as module:Name."
     )
     on_failure: Literal["fail", "report"] = Field(
-        "fail", description="What happens with data that does not fit: the step fails, or its result tells."
+        "fail", description="What to do if the data is invalid: fail the step, or report the errors in its result."
     )
 
     @field_validator("schema_")
@@ -37,7 +37,7 @@ class DataValidationConfig(BaseModel):
 
         problem = None if schema is None else schema_problem(schema)
         if problem is not None:
-            raise ValueError(f"is no JSON Schema: {problem}")
+            raise ValueError(f"is not a valid JSON Schema: {problem}")
         return schema
 
     @model_validator(mode="after")
@@ -48,12 +48,15 @@ class DataValidationConfig(BaseModel):
 
 
 class DataValidationExecutor(StepExecutor[DataValidationConfig]):
-    """Returns the data where it fits; by a model it comes with the model's defaults and types."""
+    """Validates data and returns it. With a `model`, the result has the model's defaults and type conversions."""
 
     config_model: ClassVar[type[BaseModel]] = DataValidationConfig
 
     async def execute(self, call: StepCall[DataValidationConfig]) -> Json:
-        """Raises ValidationFailure that lists every error; `on_failure: report` returns valid, errors and data."""
+        """Return the data, or raise ValidationFailure listing all errors.
+
+        With `on_failure: report`, return `valid`, `errors` and `data` instead.
+        """
         config = call.config
         data, errors = await self._checked(config)
         if config.on_failure == "report":
@@ -61,16 +64,16 @@ class DataValidationExecutor(StepExecutor[DataValidationConfig]):
         if errors:
             from coterie.engine.steps.schema_errors import sentence
 
-            detail = "\n".join(f"{error['path'] or '(whole)'}: {error['message']}" for error in errors)
-            raise ValidationFailure(f"the data does not fit: {sentence(errors)}", detail)
+            detail = "\n".join(f"{error['path'] or '(root)'}: {error['message']}" for error in errors)
+            raise ValidationFailure(f"the data is invalid: {sentence(errors)}", detail)
         return data
 
     async def _checked(self, config: DataValidationConfig) -> tuple[Json, list[dict[str, str]]]:
         if config.model is not None:
             if self.services.resources.settings.isolate_functions:
                 raise ConfigurationFailure(
-                    "a 'model' is Python code, which this engine runs in processes of its own alone: use a 'schema', or"
-                    " a process step that checks the data",
+                    "'model' is not supported because this engine runs Python code only in separate processes: "
+                    "use 'schema', or validate the data in a process step",
                     detail="",
                 )
             checked: tuple[Json, list[dict[str, str]]] = await self.services.run_function(
@@ -85,7 +88,7 @@ class DataValidationExecutor(StepExecutor[DataValidationConfig]):
 
 
 def check_by_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
-    """The data as the model has it, and its errors. Raises ConfigurationFailure where there is no such model."""
+    """Return the data as converted by the model, and its errors. Raise ConfigurationFailure if loading fails."""
     from coterie.engine.steps.schema_errors import ERRORS_MAX
 
     module, _, attribute = name.partition(":")
@@ -94,8 +97,8 @@ def check_by_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
         for part in attribute.split("."):
             model = getattr(model, part)
         adapter: TypeAdapter[Any] = TypeAdapter(model)
-    except Exception as error:  # a user's module, which may raise anything when it is loaded
-        raise ConfigurationFailure(f"the model '{name}' cannot be used: {error}") from error
+    except Exception as error:  # importing a user's module may raise anything
+        raise ConfigurationFailure(f"cannot load model '{name}': {error}") from error
     try:
         return adapter.dump_python(adapter.validate_python(data), mode="json", by_alias=True), []
     except ModelViolation as violation:
@@ -104,15 +107,15 @@ def check_by_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
 
 
 def _is_small(data: Json) -> bool:
-    left = INLINE_VALUES_MAX
+    budget = INLINE_VALUES_MAX
     pending: list[Any] = [data]
-    while pending and left > 0:
+    while pending and budget > 0:
         value = pending.pop()
-        left -= 1
+        budget -= 1
         if isinstance(value, dict):
             pending.extend(cast(dict[str, Json], value).values())
         elif isinstance(value, list):
             pending += value
         elif isinstance(value, str):
-            left -= len(value) // 1000
-    return left > 0
+            budget -= len(value) // 1000
+    return budget > 0

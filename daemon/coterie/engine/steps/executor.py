@@ -1,6 +1,6 @@
-"""The interface of executors, which carry out steps of one type, and the resources that they share.
+"""The interface of step executors, each of which runs one type of step, and the resources that they share.
 
-Third parties write executors too: keep the interface small.
+Third parties implement this interface, so keep it small.
 """
 
 from abc import ABC, abstractmethod
@@ -20,12 +20,12 @@ Config = TypeVar("Config", bound=BaseModel)
 
 
 class Resource(Protocol):
-    """Something with a life of its own: a supervisor process, a pool of workers, an HTTP client."""
+    """A long-lived object that executors share, such as a supervisor process, a worker pool or an HTTP client."""
 
     def __init__(self, settings: EngineSettings) -> None: ...
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
-        """Opens it, says so by `task_status.started()`, and works until it is cancelled; cleans up then."""
+        """Open the resource, call `task_status.started()`, run until cancelled, and then clean up."""
         ...
 
 
@@ -33,7 +33,7 @@ R = TypeVar("R", bound=Resource)
 
 
 class Resources:
-    """The resources of one engine (of one `async with engine`, or of one `execute_workflow` outside of it)."""
+    """The shared resources of an engine, scoped to `async with engine` or to a standalone `execute_workflow` call."""
 
     def __init__(self, tasks: TaskGroup, settings: EngineSettings) -> None:
         self._tasks = tasks
@@ -42,7 +42,7 @@ class Resources:
         self.settings = settings
 
     async def get(self, kind: type[R]) -> R:
-        """The one instance of `kind`."""
+        """Return the shared instance of `kind`, starting it on first use."""
         async with self._lock:
             if kind not in self._open:
                 resource = kind(self.settings)
@@ -54,11 +54,18 @@ class Resources:
 
 @dataclass(frozen=True, slots=True)
 class StepCall(Generic[Config]):
-    """One attempt of one step. `config` is checked, its templates are evaluated.
+    """One attempt of a step, as passed to `StepExecutor.execute`.
 
-    `results` maps the step's needs to what they returned, in the order of `needs`; steps that were skipped or failed
-    (see Merge) are left out. `log` keeps a line of output. `progress` is a sign of life (heartbeat) and may say how far
-    it got. The same `idempotency_key` comes with every attempt.
+    Attributes:
+        step: The step's definition.
+        config: The validated configuration, an instance of `config_model` with its templates evaluated.
+        results: The results of the step's dependencies by ID, in the order of `needs`. Dependencies that were
+            skipped or failed (see `Merge`) are omitted.
+        context: The execution context, with the workflow's inputs, variables and directories.
+        attempt: The attempt number, starting at 1.
+        idempotency_key: A key that is the same for every attempt of this step in this execution.
+        log: Writes one line to the step's log.
+        progress: Sends a heartbeat with a progress message, which may be empty.
     """
 
     step: StepSpec
@@ -73,7 +80,7 @@ class StepCall(Generic[Config]):
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The result of a conditional step: the arm, and a value for the steps that need it."""
+    """The result of a conditional step: the chosen branch (`arm`), and a value for dependent steps."""
 
     arm: str
     value: Json = None
@@ -81,17 +88,23 @@ class Chosen:
 
 @dataclass(frozen=True, slots=True)
 class Expand:
-    """The first result of a map step: one child is run for each of `items`; its result is the list of theirs."""
+    """Returned by a map step to run one child for each of `items`. The step's result is the list of their results."""
 
     items: list[Json]
 
 
 class StepExecutor(ABC, Generic[Config]):
-    """Carries out steps of one type. One instance serves one engine; `execute` runs for many steps at a time.
+    """The base class for executors, each of which runs one type of step.
 
-    `config_model` is what `config` of such a step must be. `raw_fields` names fields of it whose templates are not
-    evaluated beforehand (nested steps, expressions that the executor evaluates by itself). `waits`: such steps wait for
-    others and take no room of the engine meanwhile.
+    To add a step type, subclass this, set `config_model`, implement `execute`, and call `StepExecutorFactory.register`.
+    An engine creates one instance per type and calls `execute` concurrently for many steps.
+
+    Attributes:
+        config_model: The pydantic model that validates the `config` of steps of this type.
+        raw_fields: Fields of `config` whose templates are not evaluated in advance, such as nested steps or
+            expressions that the executor evaluates itself.
+        waits: Whether steps of this type only wait. Such steps do not occupy one of the engine's slots.
+        services: The engine's services, such as shared resources, durable waits and child workflows.
     """
 
     config_model: ClassVar[type[BaseModel]]
@@ -103,55 +116,59 @@ class StepExecutor(ABC, Generic[Config]):
 
     @abstractmethod
     async def execute(self, call: StepCall[Config]) -> Json | Chosen | Expand:
-        """Returns the step's result, as JSON. What it raises is classified by `failures.classify`.
+        """Run one attempt of a step and return its result as a JSON value.
 
-        When cancelled it must have ended whatever it started before it lets the cancellation through.
+        Exceptions are classified by the engine's `Classifier`, and the step's retry policy decides whether to retry. If
+        cancelled, stop everything that the attempt started before propagating the cancellation.
         """
 
     @classmethod
     def problems(cls, step: StepSpec, config: BaseModel) -> list[str]:
-        """Problems that the model cannot see, each in one sentence: unknown functions, branches that name no step."""
+        """Return a message for each problem that `config_model` cannot detect, such as a reference to an unknown step.
+
+        This is called during planning, after `config` has been validated. The default returns no problems.
+        """
         return []
 
 
 class Services(Protocol):
-    """The services of the engine for executors."""
+    """The services that the engine provides to executors."""
 
     def function(self, name: str) -> Callable[..., Any] | None:
-        """The function registered under that name."""
+        """Return the function registered under `name`, or None."""
         ...
 
     async def run_function(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Calls it: async in this loop, sync in a bounded thread pool, with the execution context set."""
+        """Call a function with the execution context set: async ones in this loop, others in a bounded thread pool."""
         ...
 
     @property
     def resources(self) -> Resources:
-        """The resources that executors share and the engine closes at its end."""
+        """The resources shared by all executors. The engine closes them when it stops."""
         ...
 
     async def ask(self, call: StepCall[Any], form: Mapping[str, Json], deadline_s: float | None) -> Json:
-        """Keeps the question, and waits for an answer to it that fits the form (a JSON Schema).
+        """Record an input request and wait for an answer that matches `form`, a JSON Schema.
 
-        Raises TimeoutError at the deadline, which counts from the first time that it was asked.
+        Raise TimeoutError at the deadline, which is measured from the step's first request.
         """
         ...
 
     async def wait_signal(self, call: StepCall[Any], name: str) -> Json:
-        """The data of the next signal of that name that no step has had yet; one that was sent early counts."""
+        """Return the data of the next signal named `name` that no other step has received, even if sent earlier."""
         ...
 
     async def wait_until(self, call: StepCall[Any], seconds: float) -> None:
-        """Returns that long after the step's first start, also across restarts."""
+        """Wait until `seconds` after the step's first start, even across restarts."""
         ...
 
     async def wait_execution(self, id_: str) -> Mapping[str, Json]:
-        """Waits for the end of another execution; returns its id, state and outputs. Raises UserError if unknown."""
+        """Wait for another execution to finish and return its ID, state and outputs. Raise UserError if unknown."""
         ...
 
     async def run_workflow(self, call: StepCall[Any], workflow: Json, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
-        """Runs a workflow (its id, or its document) as an execution of its own that belongs to this one.
+        """Run a workflow, given by ID or as a document, as a child execution. Return its ID, state and outputs.
 
-        The same one again on a later attempt. Returns its id, state and outputs. Cancelled together.
+        Later attempts of the step reuse the same child. Cancelling the parent cancels the child.
         """
         ...

@@ -1,4 +1,4 @@
-"""Finds what carries out a step by its type, and checks and completes its configuration."""
+"""Looks up the executor for a step type, and validates and evaluates step configurations."""
 
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
@@ -16,10 +16,10 @@ from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 
 ENTRY_POINTS: Final = "coterie.step_executors"
-"""The group of entry points by which installed packages bring step types: `sql = "their_package:SqlExecutor"`."""
+"""The entry point group through which packages provide step types: `sql = "their_package:SqlExecutor"`."""
 
 CHECKED_MAX: Final = 4096
-"""The number of valid configurations that are remembered."""
+"""Maximum number of cached valid configurations."""
 
 BUILT_IN: Final[Mapping[str, str]] = {
     "ai": "coterie.engine.steps.ai:AiExecutor",
@@ -34,7 +34,7 @@ BUILT_IN: Final[Mapping[str, str]] = {
     "wait": "coterie.engine.steps.wait:WaitExecutor",
     "workflow": "coterie.engine.steps.workflow:WorkflowExecutor",
 }
-"""The types of the engine itself; each is imported when first asked for."""
+"""The built-in step types. Each is imported on first use."""
 
 _OPAQUE: Final[Mapping[str, frozenset[str]]] = {
     "data_validation": frozenset({"data"}),
@@ -43,7 +43,7 @@ _OPAQUE: Final[Mapping[str, frozenset[str]]] = {
     "process": frozenset({"function", "args", "kwargs"}),
     "workflow": frozenset({"inputs"}),
 }
-"""Fields of the engine's own types of which only the type of the value matters, and whether it is empty."""
+"""Fields of built-in step types whose validity depends only on the value's type and whether it is empty."""
 
 _OWN_PACKAGE: Final = "coterie.engine.steps."
 _SCALARS: Final[frozenset[type]] = frozenset({type(None), bool, int, float, str})
@@ -55,50 +55,61 @@ Contexts = Mapping[str, Json] | Callable[[], Mapping[str, Json]]
 
 
 class UnknownStepType(UserError):
-    """A step has a type that nobody registered."""
+    """No executor is registered for a step's type."""
 
     code = "unknown-step-type"
     exit_code = InvalidWorkflow.exit_code
 
 
 class StepExecutorFactory:
-    """The types of steps that this program knows."""
+    """The process-wide registry of step types and their executors.
+
+    It contains the built-in types, types added with `register`, and types that installed packages provide through the
+    `coterie.step_executors` entry point group.
+    """
 
     _classes: ClassVar[dict[str, type[Executor]]] = {}
     _good: ClassVar[set[Key | None]] = set()
 
     @classmethod
     def register(cls, type_: str, executor: type[Executor], *, replace: bool = False) -> None:
-        """Makes `executor` carry out steps of that type. The same class again is fine, another one needs `replace`.
+        """Register `executor` for steps of type `type_`.
 
-        Raises UserError for a class that is no executor, or a type that is taken.
+        Registering the same class again has no effect. Raise UserError if `executor` is not a `StepExecutor` subclass
+        with a `config_model`, or if the type has a different executor and `replace` is false.
         """
         _check_class(type_, executor)
         taken = type_ in cls._classes or type_ in BUILT_IN or type_ in installed()
         if taken and not replace and cls.executor_class(type_) is not executor:
-            present = cls.executor_class(type_).__qualname__
-            raise UserError(f"the step type '{type_}' is {present} already", "say replace=True to mean it")
+            current_name = cls.executor_class(type_).__qualname__
+            raise UserError(
+                f"step type '{type_}' is already registered to {current_name}", "pass replace=True to override it"
+            )
         cls._classes[type_] = executor
         cls._good.clear()
 
     @classmethod
     def known(cls) -> list[str]:
-        """The names of all types."""
+        """Return the sorted names of all available step types."""
         return sorted({*cls._classes, *BUILT_IN, *installed()})
 
     @classmethod
     def executor_class(cls, type_: str) -> type[Executor]:
-        """The executor for steps of that type. Raises UnknownStepType."""
-        found = cls._classes.get(type_)
-        if found is None:
-            found = cls._classes[type_] = cls._load(type_)
-        return found
+        """Return the executor class for a step type, importing it if necessary.
+
+        Raise UnknownStepType if there is no such type, or UserError if an installed executor cannot be loaded.
+        """
+        executor = cls._classes.get(type_)
+        if executor is None:
+            executor = cls._classes[type_] = cls._load(type_)
+        return executor
 
     @classmethod
     def problems(cls, step: StepSpec, more_fields: Collection[str] = ()) -> list[ConfigProblem]:
-        """The problems of the step's configuration that can be seen before it runs, each with its place.
+        """Return the problems in a step's configuration that can be detected before it runs.
 
-        A value that holds a template is checked when the template has been evaluated.
+        Each problem has a `path` and a `message`. Values with templates are validated later, after evaluation.
+        `more_fields` are additional field names to consider in spelling suggestions.
         """
         try:
             executor = cls.executor_class(step.type)
@@ -108,31 +119,35 @@ class StepExecutorFactory:
 
     @classmethod
     def check_step(cls, step: StepSpec) -> list[str]:
-        """The problems of a step as sentences. A step that is configured like one that was found good costs 1 us."""
+        """Return the messages of `problems(step)`, or an empty list if the step is valid.
+
+        Valid configurations are cached, so checking an equivalent step again takes about a microsecond.
+        """
         key = _key(step)
         if key in cls._good:
             return []
-        told = [problem.message for problem in cls.problems(step)]
-        if key is not None and not told and _looks_at_config_alone(cls.executor_class(step.type)):
+        messages = [problem.message for problem in cls.problems(step)]
+        if key is not None and not messages and _looks_at_config_alone(cls.executor_class(step.type)):
             if len(cls._good) >= CHECKED_MAX:
                 cls._good.clear()
             cls._good.add(key)
-        return told
+        return messages
 
     @classmethod
     def prepare(cls, step: StepSpec, contexts: Contexts) -> BaseModel:
-        """The step's configuration with its templates evaluated, as its executor wants it.
+        """Evaluate the templates in a step's configuration and return it as an instance of `config_model`.
 
-        `contexts` may be a function that makes them: it is only called where there is a template. Raises
-        ValidationFailure or ConfigurationFailure, which name the field.
+        `contexts` holds the values that expressions can refer to. It may be a function that returns them, which is
+        called only if there is a template. Raise ConfigurationFailure if a template cannot be evaluated, or
+        ValidationFailure if the result is invalid. Both name the field.
         """
         executor = cls.executor_class(step.type)
         config = _evaluated(step, executor, contexts)
         try:
             return executor.config_model.model_validate(config)
         except ValidationError as error:
-            found = problems_of(error, config, skip_templates=False)
-            raise ValidationFailure("; ".join(problem.message for problem in found), detail="") from None
+            problems = problems_of(error, config, skip_templates=False)
+            raise ValidationFailure("; ".join(problem.message for problem in problems), detail="") from None
 
     @classmethod
     def _load(cls, type_: str) -> type[Executor]:
@@ -141,8 +156,10 @@ class StepExecutorFactory:
             executor: type[Executor] = _attribute(module, name)
             return executor
         if type_ not in installed():
-            known = ", ".join(cls.known())
-            raise UnknownStepType(f"the type '{type_}' is unknown; known types: {known}{near(type_, cls.known())}")
+            available = ", ".join(cls.known())
+            raise UnknownStepType(
+                f"unknown step type '{type_}'; available types: {available}{near(type_, cls.known())}"
+            )
         return _load_installed(type_)
 
 
@@ -152,17 +169,17 @@ def _attribute(module: str, name: str) -> Any:
 
 def _check_class(type_: str, executor: object) -> None:
     if not (isinstance(executor, type) and issubclass(executor, StepExecutor)):
-        raise UserError(f"{executor!r} cannot carry out '{type_}' steps", "derive it from StepExecutor")
+        raise UserError(f"{executor!r} is not a valid executor for '{type_}' steps", "subclass StepExecutor")
     model = getattr(cast(Any, executor), "config_model", None)
     if not (isinstance(model, type) and issubclass(model, BaseModel)):
         name = cast(Any, executor).__qualname__
-        raise UserError(f"{name} does not say how its steps are configured", "set config_model to a pydantic model")
+        raise UserError(f"{name} has no valid config_model", "set config_model to a pydantic model")
 
 
 @lru_cache(maxsize=1)
 def installed() -> Mapping[str, Any]:
-    """The types that installed packages bring, not yet loaded."""
-    from importlib import metadata  # here, for it costs as much as all the rest of this module
+    """Return the entry points of the step types provided by installed packages, without loading them."""
+    from importlib import metadata  # imported lazily: it takes as long as the rest of this module
 
     return {entry.name: entry for entry in metadata.entry_points(group=ENTRY_POINTS)}
 
@@ -171,8 +188,8 @@ def _load_installed(type_: str) -> type[Executor]:
     entry = installed()[type_]
     try:
         executor = entry.load()
-    except Exception as error:  # a stranger's module: whatever it raises, the user needs to know whose it is
-        raise UserError(f"the step type '{type_}' cannot be loaded from {entry.value}: {error!r}") from error
+    except Exception as error:  # third-party code may raise anything; report where it came from
+        raise UserError(f"cannot load step type '{type_}' from {entry.value}: {error!r}") from error
     _check_class(type_, executor)
     return cast(type[Executor], executor)
 
@@ -181,8 +198,8 @@ def _mistakes(step: StepSpec, executor: type[Executor], more_fields: Collection[
     try:
         config = executor.config_model.model_validate(step.config)
     except ValidationError as error:
-        known = [*field_names(executor.config_model), *more_fields]
-        return problems_of(error, step.config, known=known, raw_fields=executor.raw_fields)
+        field_suggestions = [*field_names(executor.config_model), *more_fields]
+        return problems_of(error, step.config, known=field_suggestions, raw_fields=executor.raw_fields)
     return [ConfigProblem((), message) for message in executor.problems(step, config)]
 
 
@@ -212,7 +229,7 @@ def _evaluated(step: StepSpec, executor: type[Executor], contexts: Contexts) -> 
 
 
 def _key(step: StepSpec) -> Key | None:
-    """The values on which the check of a configuration depends, if they are few; None if the step must be checked."""
+    """Return a cache key of the values that determine a configuration's validity, or None if it is not cacheable."""
     opaque = _OPAQUE.get(step.type, _NONE)
     parts: list[tuple[Any, ...]] = []
     for name, value in step.config.items():
@@ -229,6 +246,6 @@ def _key(step: StepSpec) -> Key | None:
 
 
 def _looks_at_config_alone(executor: type[Executor]) -> bool:
-    """The engine's own executors do; others may ask about the step."""
-    own = executor.__module__.startswith(_OWN_PACKAGE)
-    return own or cast(Any, executor.problems).__func__ is cast(Any, StepExecutor.problems).__func__
+    """Return whether an executor's checks depend only on the config. Custom `problems` may inspect the whole step."""
+    is_built_in = executor.__module__.startswith(_OWN_PACKAGE)
+    return is_built_in or cast(Any, executor.problems).__func__ is cast(Any, StepExecutor.problems).__func__

@@ -1,4 +1,4 @@
-"""Steps that ask a web server: `type: http`; and the client that all steps share which speak HTTP."""
+"""`type: http` steps, which send an HTTP request, and the HTTP client that all steps share."""
 
 import base64
 import json as json_text
@@ -24,7 +24,7 @@ from coterie.formats.quantities import PositiveDuration, Size
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-"""Methods that change nothing, and need no idempotency key (RFC 9110, 9.2.1)."""
+"""Methods without side effects, which need no idempotency key (RFC 9110, 9.2.1)."""
 
 Text = str | int | float | bool
 Status = int | Literal["1xx", "2xx", "3xx", "4xx", "5xx"]
@@ -36,7 +36,7 @@ IDLE_CONNECTIONS_MAX: Final = 20
 IDLE_S: Final = 30.0
 REDIRECTS_MAX: Final = 10
 REFUSAL_BYTES_MAX: Final = 16 * 1024
-"""The number of bytes of a refusal's body that are read, to be shown."""
+"""Maximum number of bytes of an error response's body to read for the failure details."""
 
 USER_AGENT: Final = "coterie"
 
@@ -47,26 +47,30 @@ class HttpConfig(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     method: Literal["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"] = Field(
-        "GET", description="The method."
+        "GET", description="The HTTP method."
     )
     url: str = Field(description="An absolute http or https URL.")
-    headers: dict[str, Text] = Field(default_factory=dict, description="Headers of the request.")
-    query: dict[str, Text | list[Text] | None] = Field(default_factory=dict, description="Added to the URL's query.")
-    json_: Any = Field(None, alias="json", description="A body, sent as JSON.")
-    body: str | None = Field(None, description="A body, sent as it is, in UTF-8.")
-    form: dict[str, Text] | None = Field(None, description="A body, sent as a web form.")
+    headers: dict[str, Text] = Field(default_factory=dict, description="The request headers.")
+    query: dict[str, Text | list[Text] | None] = Field(
+        default_factory=dict, description="Parameters to add to the URL's query string."
+    )
+    json_: Any = Field(None, alias="json", description="A request body to send as JSON.")
+    body: str | None = Field(None, description="A request body to send unchanged, encoded as UTF-8.")
+    form: dict[str, Text] | None = Field(None, description="A request body to send as a URL-encoded form.")
     expect_status: Status | list[Status] = Field(
-        "2xx", description="The status codes that are a success: 200, 2xx, or a list of such."
+        "2xx", description="The status codes that count as success: a code (200), a class (2xx), or a list of them."
     )
     result: Literal["auto", "json", "text", "full"] = Field(
         "auto",
-        description="What the step returns of the answer: its body as JSON, as text, by its content type (auto), or"
-        " status, headers, url and body together (full).",
+        description=(
+            "What the step returns: the response body as JSON (json), as text (text) or decoded by its content "
+            "type (auto); or the status, headers, url and body (full)."
+        ),
     )
-    max_bytes: Size = Field(BODY_BYTES_MAX, description="The most that the answer's body may have, unpacked.")
-    follow_redirects: bool = Field(True, description="Whether redirects are followed, up to 10.")
-    connect_timeout: PositiveDuration = Field(10.0, description="How long connecting may take.")
-    read_timeout: PositiveDuration = Field(60.0, description="How long the server may be silent.")
+    max_bytes: Size = Field(BODY_BYTES_MAX, description="The maximum size of the response body after decompression.")
+    follow_redirects: bool = Field(True, description="Whether to follow redirects, up to 10.")
+    connect_timeout: PositiveDuration = Field(10.0, description="The timeout for connecting to the server.")
+    read_timeout: PositiveDuration = Field(60.0, description="The maximum time to wait for data from the server.")
 
     @field_validator("url")
     @classmethod
@@ -74,9 +78,9 @@ class HttpConfig(BaseModel):
         try:
             parsed = httpx.URL(url)
         except httpx.InvalidURL as error:
-            raise ValueError(f"is no URL: {error}") from None
+            raise ValueError(f"is not a valid URL: {error}") from None
         if parsed.scheme not in ("http", "https") or not parsed.host:
-            raise ValueError(f"should begin with http:// or https:// and a host, not {url!r}")
+            raise ValueError(f"should start with http:// or https:// and a host, not {url!r}")
         return url
 
     @field_validator("headers")
@@ -84,27 +88,29 @@ class HttpConfig(BaseModel):
     def _one_line(cls, headers: dict[str, Text]) -> dict[str, Text]:
         for name, value in headers.items():
             if not re.fullmatch(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", name):
-                raise ValueError(f"cannot have the header {name!r}: that is no name of a header")
+                raise ValueError(f"has an invalid header name: {name!r}")
             if re.search(r"[\r\n\0]", str(value)):
-                raise ValueError(f"cannot have the header '{name}' with a line break in it")
+                raise ValueError(f"has a line break in the value of header '{name}'")
         return headers
 
     @model_validator(mode="after")
     def _one_body(self) -> "HttpConfig":
-        given = [
+        bodies = [
             name for name in ("json", "body", "form") if getattr(self, "json_" if name == "json" else name) is not None
         ]
-        if len(given) > 1:
-            raise ValueError(f"'{given[0]}' and '{given[1]}' are both given; a request has one body")
-        if given and self.method in ("GET", "HEAD", "OPTIONS"):
-            raise ValueError(f"'{given[0]}' is given, but a {self.method} has no body; did you mean 'method: POST'?")
+        if len(bodies) > 1:
+            raise ValueError(f"'{bodies[0]}' and '{bodies[1]}' are both set, but a request can have only one body")
+        if bodies and self.method in ("GET", "HEAD", "OPTIONS"):
+            raise ValueError(
+                f"'{bodies[0]}' is set, but a {self.method} request has no body; did you mean 'method: POST'?"
+            )
         return self
 
     def request(self, idempotency_key: str) -> dict[str, Any]:
-        """The arguments of `HttpClient.stream`."""
+        """Build the argument for `HttpClient.stream`."""
         headers = {name: _text(value) for name, value in self.headers.items()}
-        given = {name.lower() for name in headers}
-        if self.method not in SAFE_METHODS and "idempotency-key" not in given:
+        header_names = {name.lower() for name in headers}
+        if self.method not in SAFE_METHODS and "idempotency-key" not in header_names:
             headers["Idempotency-Key"] = idempotency_key
         request: dict[str, Any] = {
             "method": self.method,
@@ -114,7 +120,7 @@ class HttpConfig(BaseModel):
         }
         if self.json_ is not None:
             request["content"] = json_text.dumps(self.json_, ensure_ascii=False, allow_nan=False).encode()
-            headers = headers if "content-type" in given else {**headers, "Content-Type": "application/json"}
+            headers = headers if "content-type" in header_names else {**headers, "Content-Type": "application/json"}
         elif self.body is not None:
             request["content"] = self.body.encode()
         elif self.form is not None:
@@ -122,18 +128,18 @@ class HttpConfig(BaseModel):
         return {**request, "headers": headers}
 
     def expects(self, status: int) -> bool:
-        """Is that status a success?"""
+        """Return whether a status code counts as success."""
         expected = self.expect_status if isinstance(self.expect_status, list) else [self.expect_status]
         return status in expected or f"{status // 100}xx" in expected
 
 
 class HttpExecutor(StepExecutor[HttpConfig]):
-    """Sends one request. Raises StepFailed for an answer with an unexpected status, with its Retry-After."""
+    """Sends one request. An unexpected status raises StepFailed, with the delay from Retry-After if present."""
 
     config_model: ClassVar[type[BaseModel]] = HttpConfig
 
     async def execute(self, call: StepCall[HttpConfig]) -> Json:
-        """Sends the request, and returns the part of the answer that `result` asks for."""
+        """Send the request and return the part of the response that `result` selects."""
         config = call.config
         client = await self.services.resources.get(HttpClient)
         async with client.stream(config.request(call.idempotency_key)) as response:
@@ -145,10 +151,10 @@ class HttpExecutor(StepExecutor[HttpConfig]):
 
 async def _body(response: httpx.Response, bytes_max: int, call: StepCall[HttpConfig]) -> bytes:
     body = bytearray()
-    async for piece in response.aiter_bytes():
-        body += piece
+    async for chunk in response.aiter_bytes():
+        body += chunk
         if len(body) > bytes_max:
-            raise ValidationFailure(f"the answer has more than {bytes_max} bytes (max_bytes)", detail="")
+            raise ValidationFailure(f"the response exceeds {bytes_max} bytes (max_bytes)", detail="")
         call.progress(f"{len(body)} bytes")
     return bytes(body)
 
@@ -185,13 +191,15 @@ def _json(body: bytes) -> Json:
     try:
         return json_text.loads(body)
     except (ValueError, RecursionError) as error:
-        raise ValidationFailure(f"the answer is not JSON: {error}", body[:2000].decode("utf-8", "replace")) from None
+        raise ValidationFailure(
+            f"the response is not valid JSON: {error}", body[:2000].decode("utf-8", "replace")
+        ) from None
 
 
 def _decoded(response: httpx.Response, body: bytes) -> str:
     try:
         return body.decode(response.charset_encoding or "utf-8", "replace")
-    except LookupError:  # a charset that nobody knows
+    except LookupError:  # unknown charset
         return body.decode("utf-8", "replace")
 
 
@@ -203,14 +211,14 @@ def _query(query: Mapping[str, Text | list[Text] | None]) -> httpx.QueryParams:
     pairs: list[tuple[str, Text | None]] = []
     for name, value in query.items():
         values = value if isinstance(value, list) else [] if value is None else [value]
-        pairs += [(name, _text(one)) for one in values]
+        pairs += [(name, _text(item)) for item in values]
     return httpx.QueryParams(pairs)
 
 
 class HttpClient:
-    """One pool of connections. It keeps no cookies, as the workflows of an engine must not see each other's.
+    """A shared connection pool. It stores no cookies, so that workflows cannot see each other's sessions.
 
-    TLS is verified. Proxies are those of the engine's `env` (`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`).
+    TLS certificates are verified. Proxies come from the engine's `env` (`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`).
     """
 
     def __init__(self, settings: EngineSettings) -> None:
@@ -218,7 +226,7 @@ class HttpClient:
         self._client: httpx.AsyncClient | None = None
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Opens the pool, and closes it when cancelled."""
+        """Open the pool, and close it when cancelled."""
         verify = httpx.create_ssl_context()
         limits = httpx.Limits(
             max_connections=CONNECTIONS_MAX,
@@ -240,43 +248,43 @@ class HttpClient:
 
     @asynccontextmanager
     async def stream(self, request: dict[str, Any]) -> AsyncGenerator[httpx.Response]:
-        """The answer to a request (the arguments of `httpx.AsyncClient.stream`), its body not yet read."""
-        assert self._client is not None, "resources are opened before they are handed out"
+        """Send a request and yield the response with its body unread. `request` is passed to `AsyncClient.stream`."""
+        assert self._client is not None, "the client must be started before it is used"
         async with self._client.stream(**request) as response:
             yield response
 
 
 def timeout_of(connect_s: float, read_s: float) -> httpx.Timeout:
-    """Limits for connecting, and for each wait while sending or reading; the step's own timeout bounds the whole."""
+    """Build the timeouts for connecting and for each read or write. The step's timeout limits the total time."""
     return httpx.Timeout(connect=connect_s, read=read_s, write=read_s, pool=None)
 
 
 async def refusal(response: httpx.Response, error_class: ErrorClass | None = None) -> StepFailed:
-    """The failure that an answer stands for, with the beginning of its body and its Retry-After."""
+    """Build the failure for an unexpected response, including the start of its body and its Retry-After delay."""
     body = await _beginning(response)
     status = f"{response.status_code} {response.reason_phrase}".strip()
     url = response.request.url.copy_with(query=None, username=None, password=None)
     if error_class is None:
         error_class = class_of_status(response.status_code) if response.status_code >= 300 else "validation"
     return StepFailed(
-        f"{response.request.method} {url} answered {status}", error_class, _retry_after_s(response), detail=body
+        f"{response.request.method} {url} returned {status}", error_class, _retry_after_s(response), detail=body
     )
 
 
 async def _beginning(response: httpx.Response) -> str:
     body = bytearray()
     try:
-        async for piece in response.aiter_bytes():
-            body += piece
+        async for chunk in response.aiter_bytes():
+            body += chunk
             if len(body) > REFUSAL_BYTES_MAX:
                 break
     except httpx.TransportError as error:
-        return f"(its body could not be read: {error})"
+        return f"(cannot read the response body: {error})"
     return bytes(body[:REFUSAL_BYTES_MAX]).decode("utf-8", "replace")
 
 
 def _retry_after_s(response: httpx.Response) -> float | None:
-    """A date in Retry-After is by the server's clock, and so is `Date`."""
+    """Return the Retry-After delay. A date is compared with the `Date` header, since both use the server's clock."""
     header = response.headers.get("Retry-After")
     if header is None:
         return None

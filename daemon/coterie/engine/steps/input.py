@@ -1,4 +1,4 @@
-"""Steps that ask a person: `type: input`."""
+"""`type: input` steps, which wait for a person to fill in a form."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final, Literal, assert_never
@@ -16,23 +16,27 @@ FieldType = Literal["string", "text", "number", "integer", "boolean", "choice"]
 
 
 class InputField(BaseModel):
-    """One field of the form."""
+    """A field of the form."""
 
     model_config = ConfigDict(extra="forbid")
 
-    name: str = Field(pattern=r"^[A-Za-z_][A-Za-z0-9_-]*$", description="By which the answer is found in the result.")
-    type: FieldType = Field("string", description="What it holds; text is a string of several lines.")
-    label: str = Field("", description="What a person is shown; the name where it is empty.")
-    required: bool = Field(False, description="Whether it must be filled in.")
-    default: Any = Field(None, description="Its value where nobody says another.")
-    options: list[Any] | None = Field(None, description="All that a choice may be.", min_length=1)
-    min: float | None = Field(None, description="The least number, or the least length of a text.")
-    max: float | None = Field(None, description="The greatest number, or the greatest length of a text.")
+    name: str = Field(pattern=r"^[A-Za-z_][A-Za-z0-9_-]*$", description="The field's key in the step's result.")
+    type: FieldType = Field("string", description="The type of the value. `text` is a multiline string.")
+    label: str = Field("", description="The label shown to the user. Defaults to the name.")
+    required: bool = Field(False, description="Whether the field must be filled in.")
+    default: Any = Field(None, description="The value to use if none is provided.")
+    options: list[Any] | None = Field(None, description="The allowed values of a `choice` field.", min_length=1)
+    min: float | None = Field(None, description="The minimum value of a number, or the minimum length of a string.")
+    max: float | None = Field(None, description="The maximum value of a number, or the maximum length of a string.")
 
     @model_validator(mode="after")
     def _consistent(self) -> "InputField":
         if (self.type == "choice") != (self.options is not None):
-            raise ValueError("'options' are missing" if self.type == "choice" else "'options' are for a choice alone")
+            raise ValueError(
+                "a choice field requires 'options'"
+                if self.type == "choice"
+                else "only a choice field can have 'options'"
+            )
         if self.min is not None and self.max is not None and self.min > self.max:
             raise ValueError("'min' is greater than 'max'")
         if self.default is not None:
@@ -43,10 +47,10 @@ class InputField(BaseModel):
         from coterie.engine.steps.schema_errors import schema_errors
 
         if errors := schema_errors(self.to_schema(), self.default):
-            raise ValueError(f"'default' does not fit: {errors[0]['message']}")
+            raise ValueError(f"'default' is invalid: {errors[0]['message']}")
 
     def to_schema(self) -> dict[str, Json]:
-        """The field as JSON Schema; `format: multiline` is a text of several lines."""
+        """Return the field's JSON Schema. `format: multiline` marks a multiline string."""
         schema: dict[str, Json] = {"title": self.label or self.name}
         if self.default is not None:
             schema["default"] = self.default
@@ -72,28 +76,28 @@ class InputConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    prompt: str = Field("", description="What the person is asked.")
-    fields: list[InputField] = Field(min_length=1, max_length=FIELDS_MAX, description="The form.")
-    deadline: PositiveDuration | None = Field(None, description="How long the answer is waited for.")
+    prompt: str = Field("", description="The question shown to the user.")
+    fields: list[InputField] = Field(min_length=1, max_length=FIELDS_MAX, description="The fields of the form.")
+    deadline: PositiveDuration | None = Field(None, description="How long to wait for an answer.")
     on_deadline: Literal["default", "fail"] = Field(
-        "fail", description="What happens at the deadline: the defaults are taken, or the step fails."
+        "fail", description="What to do at the deadline: use the default values, or fail the step."
     )
 
     @model_validator(mode="after")
     def _consistent(self) -> "InputConfig":
         names = [field.name for field in self.fields]
-        if twice := sorted({name for name in names if names.count(name) > 1}):
-            raise ValueError(f"two fields are named '{twice[0]}'")
+        if duplicates := sorted({name for name in names if names.count(name) > 1}):
+            raise ValueError(f"duplicate field name '{duplicates[0]}'")
         if self.on_deadline == "default":
             if self.deadline is None:
-                raise ValueError("'on_deadline' says what happens at a deadline, but there is no 'deadline'")
+                raise ValueError("'on_deadline' requires 'deadline'")
             for field in self.fields:
                 if field.required and field.default is None:
-                    raise ValueError(f"the field '{field.name}' is required and has no default for 'on_deadline'")
+                    raise ValueError(f"required field '{field.name}' needs a default for 'on_deadline: default'")
         return self
 
     def form(self) -> dict[str, Json]:
-        """The form as JSON Schema."""
+        """Return the form's JSON Schema."""
         return {
             "title": self.prompt,
             "type": "object",
@@ -103,25 +107,25 @@ class InputConfig(BaseModel):
         }
 
     def complete(self, answer: Mapping[str, Json]) -> dict[str, Json]:
-        """A value for every field: the answer's, its default, or null."""
+        """Return a value for every field: the submitted value, the field's default, or None."""
         return {field.name: answer.get(field.name, field.default) for field in self.fields}
 
 
 class InputExecutor(StepExecutor[InputConfig]):
-    """Asks, and waits for the answer across restarts. Returns a map of values by the names of the fields."""
+    """Requests input and waits for it, even across restarts. The result maps field names to values."""
 
     config_model: ClassVar[type[BaseModel]] = InputConfig
     waits: ClassVar[bool] = True
 
     async def execute(self, call: StepCall[InputConfig]) -> Json:
-        """Raises ValidationFailure where nobody answered in time and the defaults may not be taken."""
+        """Return the answer. Raise ValidationFailure at the deadline unless `on_deadline` is `default`."""
         config = call.config
         answer: Json
         try:
             answer = await self.services.ask(call, config.form(), config.deadline)
         except TimeoutError:
             if config.on_deadline == "fail":
-                message = f"nobody answered within {config.deadline:g} s"
-                raise ValidationFailure(message, detail="") from None  # asking again would find the deadline past
+                message = f"no answer was received within {config.deadline:g} s"
+                raise ValidationFailure(message, detail="") from None  # not retryable: the deadline has passed
             answer = {}
         return config.complete(answer)

@@ -1,4 +1,4 @@
-"""Steps that run another step for each item of a list: `type: map`."""
+"""`type: map` steps, which run a nested step for each item of a list."""
 
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, ClassVar, Final, cast
@@ -14,20 +14,20 @@ from coterie_protocols.errors import InvalidWorkflow
 
 ITEMS_MAX: Final = 100_000
 NESTED_MAX: Final = 5
-"""The depth to which maps may stand in each other."""
+"""Maximum nesting depth of map steps."""
 
 _CHILD_PREFIX: Final = f"step '{CHILD}': "
 
 
 class Unlisted:
-    """A value of a function in another process that only another one can go through: a range, an array."""
+    """An encoded value from a function process, such as a range or an array, that only such a process can iterate."""
 
     def __init__(self, document: Json) -> None:
         self.document = document
 
 
 def _listed(value: Any) -> Any:
-    """The entries of what is no list, but can be gone through."""
+    """Convert an iterable other than a string or mapping to a list."""
     if is_marked(value):
         entries = entries_of(value)
         return [Unlisted(value)] if entries is None else entries
@@ -40,35 +40,39 @@ class MapConfig(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     items: Annotated[list[Any], BeforeValidator(_listed)] = Field(
-        description="One child is run for each; `${{ item }}` and `${{ index }}` in the step."
+        description="The items. The nested step runs once for each, and can use `${{ item }}` and `${{ index }}`."
     )
-    step: dict[str, Any] = Field(description="The step that is run, without needs of its own.")
-    max_parallel: int = Field(0, ge=0, description="How many children run at a time; 0 is up to the engine.")
-    items_max: int = Field(ITEMS_MAX, ge=1, le=ITEMS_MAX, description="More items than this are refused.")
+    step: dict[str, Any] = Field(description="The step to run for each item. It cannot have `needs`.")
+    max_parallel: int = Field(
+        0, ge=0, description="The maximum number of items processed at once. With 0, only the engine's limit applies."
+    )
+    items_max: int = Field(
+        ITEMS_MAX, ge=1, le=ITEMS_MAX, description="The maximum number of items. The step fails if there are more."
+    )
 
 
 class MapExecutor(StepExecutor[MapConfig]):
-    """Says what its children work on. The step's result is the list of theirs, in the order of the items."""
+    """Expands into one child per item. The step's result is the list of the children's results, in item order."""
 
     config_model: ClassVar[type[BaseModel]] = MapConfig
     raw_fields: ClassVar[frozenset[str]] = frozenset({"step"})
 
     async def execute(self, call: StepCall[MapConfig]) -> Expand:
-        """The items. Raises ValidationFailure for too many."""
+        """Return the items. Raise ValidationFailure if there are too many."""
         items, items_max = call.config.items, call.config.items_max
         match items:
-            case [Unlisted() as unlisted]:
-                items = await self._entries(unlisted.document, call)
+            case [Unlisted() as iterable]:
+                items = await self._entries(iterable.document, call)
         if len(items) > items_max:
             raise ValidationFailure(f"there are {len(items)} items; the limit is {items_max} (items_max)")
-        written = call.step.config["items"]
-        if self.services.resources.settings.isolate_functions or not isinstance(written, list):
-            return Expand(items)  # other processes make values of them; or a step returned them
-        pairs = zip(written, items, strict=True)
-        return Expand([item if isinstance(text, str) else restored(item) for text, item in pairs])
+        configured_items = call.step.config["items"]
+        if self.services.resources.settings.isolate_functions or not isinstance(configured_items, list):
+            return Expand(items)  # worker processes decode the items, or they came from another step
+        pairs = zip(configured_items, items, strict=True)
+        return Expand([item if isinstance(configured, str) else restored(item) for configured, item in pairs])
 
     async def _entries(self, document: Json, call: StepCall[MapConfig]) -> list[Json]:
-        """Has a process for functions make a list. Raises what that raises: TypeError for what has no entries."""
+        """Convert a value to a list in a worker process. Errors propagate, such as TypeError for a non-iterable."""
         from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
         from coterie.sandbox.spawner import Spawner
 
@@ -79,19 +83,19 @@ class MapExecutor(StepExecutor[MapConfig]):
 
     @classmethod
     def problems(cls, step: StepSpec, config: BaseModel) -> list[str]:
-        """The problems of the step for each item."""
+        """Return the problems of the nested step."""
         assert isinstance(config, MapConfig)
         from coterie.engine.steps.factory import StepExecutorFactory
 
         if _depth(config.step) > NESTED_MAX:
-            return [f"maps stand in each other more than {NESTED_MAX} deep"]
+            return [f"map steps are nested more than {NESTED_MAX} levels deep"]
         try:
             child = nested_step(config.step)
         except InvalidWorkflow as error:
-            return [f"its step: {line.removeprefix(_CHILD_PREFIX)}" for line in error.message.splitlines()]
+            return [f"nested step: {line.removeprefix(_CHILD_PREFIX)}" for line in error.message.splitlines()]
         if child.needs:
-            return ["its step: 'needs' has no place there: give the map step the needs"]
-        return [f"its step: {problem.message}" for problem in StepExecutorFactory.problems(child)]
+            return ["nested step: 'needs' is not allowed; set it on the map step instead"]
+        return [f"nested step: {problem.message}" for problem in StepExecutorFactory.problems(child)]
 
 
 def _depth(step: Mapping[str, Json]) -> int:

@@ -1,4 +1,4 @@
-"""Steps that say what a run comes to: `type: output`."""
+"""`type: output` steps, which set the outputs of a run."""
 
 from typing import Any, ClassVar
 
@@ -13,14 +13,14 @@ class OutputConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    values: dict[str, Any] = Field(description="The outputs of the run by name; each may be a template.")
+    values: dict[str, Any] = Field(description="The outputs of the run, by name. Values may contain templates.")
 
 
 class OutputExecutor(StepExecutor[OutputConfig]):
-    """Returns its values, which become outputs of the run."""
+    """Returns the step's `values`, which become outputs of the run."""
 
     config_model: ClassVar[type[BaseModel]] = OutputConfig
 
     async def execute(self, call: StepCall[OutputConfig]) -> Json:
-        """The values as evaluated."""
+        """Return the evaluated values."""
         return call.config.values

@@ -1,4 +1,4 @@
-"""Steps that call a Python function, or evaluate an expression: `type: process`."""
+"""`type: process` steps, which call a Python function or evaluate an expression."""
 
 import re
 import sys
@@ -35,21 +35,23 @@ class ProcessConfig(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     function: str | None = Field(
-        default=None, min_length=1, description="A function: the name under which it is registered, or module:function."
+        default=None, min_length=1, description="The function to call: a registered name, or module:function."
     )
     args: list[Any] | None = Field(
         default=None,
-        description="Its arguments. Without these and `kwargs` it gets what the step's needs returned: a parameter"
-        " named like a step that step's result, the others in order.",
+        description=(
+            "Positional arguments. If neither `args` nor `kwargs` is set, the function receives the results of "
+            "the step's dependencies: by name if a parameter is named after a step, and otherwise in order."
+        ),
     )
-    kwargs: dict[str, Any] | None = Field(default=None, description="Its arguments by name.")
+    kwargs: dict[str, Any] | None = Field(default=None, description="Keyword arguments.")
     expression: str | None = Field(
-        default=None, min_length=1, description="An expression; its value is the step's result."
+        default=None, min_length=1, description="An expression whose value is the step's result."
     )
     python: str | None = Field(
         default=None,
         min_length=1,
-        description="The interpreter for the function, where functions run in their own processes.",
+        description="The Python interpreter to use, if the engine runs functions in separate processes.",
     )
 
     @model_validator(mode="after")
@@ -58,21 +60,21 @@ class ProcessConfig(BaseModel):
             raise ValueError("exactly one of 'function' and 'expression' must be given")
         for name in ("args", "kwargs", "python"):
             if self.expression is not None and getattr(self, name) is not None:
-                raise ValueError(f"'{name}' goes with 'function', not with 'expression'")
+                raise ValueError(f"'{name}' can be used only with 'function', not with 'expression'")
         return self
 
 
 class ProcessExecutor(StepExecutor[ProcessConfig]):
-    """Calls a function, in this process or in one of its own (EngineSettings.isolate_functions)."""
+    """Calls a function in this process or, with `EngineSettings.isolate_functions`, in a separate one."""
 
     config_model: ClassVar[type[BaseModel]] = ProcessConfig
     raw_fields: ClassVar[frozenset[str]] = frozenset({"expression"})
     _shared: tuple[Spawner, FunctionWorkers] | None = None
 
     async def execute(self, call: StepCall[ProcessConfig]) -> Json:
-        """Calls the function or evaluates the expression, and returns the result.
+        """Call the function or evaluate the expression, and return the result.
 
-        Raises what the function raised, and ConfigurationFailure where it cannot be found, or called.
+        Exceptions from the function propagate. Raise ConfigurationFailure if it cannot be found or called.
         """
         config = call.config
         if config.expression is not None:
@@ -82,14 +84,14 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
             return await self._call_elsewhere(config.function, call)
         if config.python is not None:
             raise ConfigurationFailure(
-                "'python' is given, but this engine calls functions in its own process", detail=""
+                "'python' is set, but this engine does not run functions in separate processes", detail=""
             )
         function = self.services.function(config.function) or await self._loaded(config.function, call.context)
         args, kwargs = _arguments(plain(function), call)
         return await self.services.run_function(plain(function), *args, **kwargs)
 
     async def _loaded(self, name: str, context: ExecutionContext) -> Function:
-        """The function at an import path; a module that hangs while it is imported holds up nothing else."""
+        """Import a function by path. New modules are imported in a thread, so a hanging import blocks no other step."""
         if _checked_path(name).partition(":")[0] in sys.modules:
             return load_function(name)
         loaded: Function = await self.services.run_function(load_function, name, context.source_dir)
@@ -123,24 +125,24 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
 
     @classmethod
     def problems(cls, step: StepSpec, config: BaseModel) -> list[str]:
-        """An expression that cannot be read."""
+        """Return the syntax errors in the step's expression."""
         assert isinstance(config, ProcessConfig)
         source = config.expression
         return [] if source is None else [problem.message for problem in template_problems(_template(source))]
 
 
 def _living(call: StepCall[ProcessConfig]) -> Callable[[str], None]:
-    """A line of output is a sign of life too."""
+    """Return a log function that also sends a heartbeat for each line."""
 
-    def told(line: str) -> None:
+    def log_line(line: str) -> None:
         call.log(line)
         call.progress("")
 
-    return told
+    return log_line
 
 
 def _template(expression: str) -> str:
-    """An expression with its braces, which may be left out."""
+    """Wrap an expression in `${{ }}` unless it already contains a template."""
     return expression if "${{" in expression else "${{ " + expression + " }}"
 
 
@@ -148,12 +150,12 @@ def _value(expression: str, call: StepCall[ProcessConfig]) -> Json:
     try:
         return evaluate(_template(expression), contexts(call.context, call.results))
     except ExpressionError as error:
-        raise ConfigurationFailure(f"the expression: {error.message}", detail="") from None
+        raise ConfigurationFailure(f"cannot evaluate the expression: {error.message}", detail="") from None
 
 
 def _checked_path(name: str) -> str:
     if not _IMPORT_PATH.fullmatch(name):
-        raise ConfigurationFailure(f"there is no function {name!r}: register it, or write module:function", detail="")
+        raise ConfigurationFailure(f"function {name!r} not found: register it, or use module:function", detail="")
     return name
 
 
@@ -166,17 +168,17 @@ def _arguments(function: Function, call: StepCall[ProcessConfig]) -> Arguments:
 
 
 def _result(call: StepCall[ProcessConfig], step: str) -> Json:
-    """The result that a reference names: None if the step was skipped, or failed and that was tolerated."""
+    """Return the result of a referenced step, or None if it was skipped or its failure was tolerated."""
     if step in call.results:
         return call.results[step]
     try:
         return call.context.run.result(step)
     except KeyError:
-        raise ConfigurationFailure(f"an argument names the step '{step}', which there is not", detail="") from None
+        raise ConfigurationFailure(f"an argument refers to step '{step}', which does not exist", detail="") from None
 
 
 def _results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
-    """The results that a worker needs: those that the arguments refer to, and without arguments those of the needs."""
+    """Return the results to send to a worker: those referenced by the arguments, or else those of all dependencies."""
     config = call.config
     if config.args is None and config.kwargs is None:
         return dict(call.results)

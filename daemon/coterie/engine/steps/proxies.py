@@ -1,4 +1,4 @@
-"""The way of a request: through the proxy that the engine's environment names, or straight to the server."""
+"""Routes HTTP requests through the proxy set in the engine's environment, or directly to the server."""
 
 import re
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ import httpx
 from coterie.engine.failures import ConfigurationFailure
 
 _ENTRY: Final = re.compile(r"(?:\[([^]]+)]|([^:]*))(?::(\d+))?")
-"""An entry of NO_PROXY, unless it is an IPv6 address without brackets."""
+"""Matches a NO_PROXY entry, except for an IPv6 address without brackets."""
 
 _PORTS: Final = {"http": 80, "https": 443}
 
@@ -19,26 +19,26 @@ _PORTS: Final = {"http": 80, "https": 443}
 def proxied_transports(
     env: Mapping[str, str], limits: httpx.Limits, verify: SSLContext
 ) -> dict[str, httpx.AsyncBaseTransport]:
-    """The transports by scheme (`mounts` of httpx). Raises ConfigurationFailure for what is no proxy."""
-    named = {name.lower(): value.strip() for name, value in env.items() if value.strip()}
+    """Return the httpx `mounts`: a transport for each proxied scheme. Raise ConfigurationFailure for a bad proxy."""
+    variables = {name.lower(): value.strip() for name, value in env.items() if value.strip()}
     mounts: dict[str, httpx.AsyncBaseTransport] = {}
     for scheme in _PORTS:
-        variable = f"{scheme}_proxy" if f"{scheme}_proxy" in named else "all_proxy"
-        if variable in named:
-            address = named[variable]
+        variable = f"{scheme}_proxy" if f"{scheme}_proxy" in variables else "all_proxy"
+        if variable in variables:
+            address = variables[variable]
             try:
                 proxy = httpx.Proxy(address if "://" in address else f"http://{address}")
-                through = httpx.AsyncHTTPTransport(proxy=proxy, limits=limits, verify=verify)
+                proxied = httpx.AsyncHTTPTransport(proxy=proxy, limits=limits, verify=verify)
             except (ValueError, ImportError, httpx.InvalidURL) as error:
-                raise ConfigurationFailure(f"{variable.upper()} names no proxy that can be used: {error}") from None
+                raise ConfigurationFailure(f"{variable.upper()} is not a usable proxy: {error}") from None
             direct = httpx.AsyncHTTPTransport(limits=limits, verify=verify)
-            mounts[f"{scheme}://"] = _ProxiedTransport(through, direct, named.get("no_proxy", ""))
+            mounts[f"{scheme}://"] = _ProxiedTransport(proxied, direct, variables.get("no_proxy", ""))
     return mounts
 
 
 class _ProxiedTransport(httpx.AsyncBaseTransport):
-    def __init__(self, through: httpx.AsyncHTTPTransport, direct: httpx.AsyncHTTPTransport, no_proxy: str) -> None:
-        self._through = through
+    def __init__(self, proxied: httpx.AsyncHTTPTransport, direct: httpx.AsyncHTTPTransport, no_proxy: str) -> None:
+        self._through = proxied
         self._direct = direct
         self._no_proxy = no_proxy
 
@@ -52,16 +52,16 @@ class _ProxiedTransport(httpx.AsyncBaseTransport):
 
 
 def goes_direct(url: httpx.URL, no_proxy: str) -> bool:
-    """Does NO_PROXY name the server? As curl reads it: a name covers all below it, `*` is everything.
+    """Return whether NO_PROXY matches the URL. As in curl, a domain includes its subdomains and `*` matches all.
 
-    Addresses and networks (10.0.0.0/8) are known too, and a port after each of them.
+    IP addresses and networks (10.0.0.0/8) are also supported, and each entry may have a port.
     """
     port = url.port or _PORTS.get(url.scheme)
     for entry in re.split(r"[\s,]+", no_proxy.lower()):
         parts = _ENTRY.fullmatch(entry)
         name = entry if parts is None else parts[1] or parts[2]
-        wanted = None if parts is None else parts[3]
-        if (wanted is None or int(wanted) == port) and _covers(name, url.host.lower().rstrip(".")):
+        entry_port = None if parts is None else parts[3]
+        if (entry_port is None or int(entry_port) == port) and _covers(name, url.host.lower().rstrip(".")):
             return True
     return False
 

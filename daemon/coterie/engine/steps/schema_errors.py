@@ -1,4 +1,4 @@
-"""Checks data by a JSON Schema (draft 2020-12). Nothing is ever fetched for a schema."""
+"""Validates data against a JSON Schema (draft 2020-12). Remote references are never fetched."""
 
 import json
 from collections.abc import Iterator
@@ -23,31 +23,31 @@ MESSAGE_CHARS_MAX: Final = 300
 
 
 def schema_problem(schema: Json) -> str | None:
-    """The reason why that is no JSON Schema, in one sentence; None where it is one."""
+    """Return a message that explains why `schema` is not a valid JSON Schema, or None if it is valid."""
     try:
         Draft202012Validator.check_schema(schema)
     except SchemaError as error:
-        where = path_text(tuple(error.absolute_path))
-        return f"{f'{where}: ' if where else ''}{truncate(error.message, MESSAGE_CHARS_MAX)}"
+        location = path_text(tuple(error.absolute_path))
+        return f"{f'{location}: ' if location else ''}{truncate(error.message, MESSAGE_CHARS_MAX)}"
     return None
 
 
 def schema_errors(schema: Json, data: Json) -> list[dict[str, str]]:
-    """Every error with its path, up to ERRORS_MAX. Raises ConfigurationFailure for a schema that cannot be used."""
+    """Return up to ERRORS_MAX errors with their paths. Raise ConfigurationFailure if the schema is unusable."""
     validator = _validator(canonical_json(schema))
     try:
-        found: Iterator[SchemaViolation] = cast(Any, validator).iter_errors(data)
-        return [_told(error) for error in islice(found, ERRORS_MAX)]
+        violations: Iterator[SchemaViolation] = cast(Any, validator).iter_errors(data)
+        return [_told(error) for error in islice(violations, ERRORS_MAX)]
     except Unresolvable as error:
-        message = f"the schema refers to {error.ref!r}, which is not in it"
+        message = f"the schema has an unresolvable reference: {error.ref!r}"
         raise ConfigurationFailure(message, detail="") from None
 
 
-def sentence(errors: list[dict[str, str]], shown: int = 5) -> str:
-    """The errors in one line: `rows[3].price: -1 is less than the minimum of 0; …`."""
-    told = "; ".join(f"{error['path'] or 'it'}: {error['message']}" for error in errors[:shown])
-    more = len(errors) - shown
-    return f"{told}; and {more} more" if more > 0 else told
+def sentence(errors: list[dict[str, str]], limit: int = 5) -> str:
+    """Format errors on one line: `rows[3].price: -1 is less than the minimum of 0; …`."""
+    summary = "; ".join(f"{error['path'] or '(root)'}: {error['message']}" for error in errors[:limit])
+    omitted = len(errors) - limit
+    return f"{summary}; and {omitted} more" if omitted > 0 else summary
 
 
 @lru_cache(maxsize=SCHEMAS_MAX)
@@ -55,8 +55,8 @@ def _validator(text: bytes) -> Draft202012Validator:
     schema: Any = json.loads(text)
     problem = schema_problem(schema)
     if problem is not None:
-        raise ConfigurationFailure(f"the schema is no JSON Schema: {problem}", detail="")
-    registry: Registry[Any] = Registry()  # without it jsonschema fetches what a $ref names from the network
+        raise ConfigurationFailure(f"invalid JSON Schema: {problem}", detail="")
+    registry: Registry[Any] = Registry()  # stops jsonschema from fetching $ref targets over the network
     return Draft202012Validator(schema, registry=registry, format_checker=Draft202012Validator.FORMAT_CHECKER)
 
 

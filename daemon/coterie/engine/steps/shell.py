@@ -1,4 +1,4 @@
-"""Steps that run a script: `type: shell`."""
+"""`type: shell` steps, which run a script."""
 
 import os
 import re
@@ -31,12 +31,12 @@ from coterie.sandbox.spawner import (
 )
 
 RESULT_VARIABLE_BYTES_MAX: Final = 8 * 1024
-"""Larger results come in the file of all results alone: the kernel bounds an environment."""
+"""Larger results are available only in the results file, because the kernel limits the size of the environment."""
 
 RESULT_VARIABLES_BYTES_MAX: Final = 128 * 1024
-"""The bytes that they may take together."""
+"""Maximum total size of the results passed as environment variables."""
 
-INLINE_BYTES_MAX: Final = 1024 * 1024  # as much is written to a file in the event loop, more in a thread
+INLINE_BYTES_MAX: Final = 1024 * 1024  # larger files are written in a thread instead of the event loop
 ERROR_LINES_MAX: Final = 50
 
 _SHELLS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -51,28 +51,32 @@ class ShellConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    run: str = Field(min_length=1, description="The script. It ends with the first command that fails (-e).")
+    run: str = Field(min_length=1, description="The script. It stops at the first command that fails (-e).")
     shell: Literal["sh", "bash"] | list[str] = Field(
-        "sh", description="The shell, or a program and its arguments: the script is added as the last one."
+        "sh", description="The shell, or a program and its arguments. The script is appended as the last argument."
     )
-    env: dict[str, Text] = Field(default_factory=dict, description="More environment variables.")
+    env: dict[str, Text] = Field(default_factory=dict, description="Additional environment variables.")
     cwd: str | None = Field(
-        None, description="The folder to run in; relative to the source tree, which it also is without this."
+        None, description="The working directory, relative to the source tree. Defaults to the root of the source tree."
     )
-    stdin: Any = Field(None, description="What the script can read: a text, or a value that is given as JSON.")
+    stdin: Any = Field(None, description="The script's standard input. Values other than strings are passed as JSON.")
     result: Literal["text", "json", "lines", "none"] = Field(
         "text",
-        description="What the step returns of the script's stdout: its text without the last line break, the value that"
-        " it is the JSON of, the list of its lines, or nothing.",
+        description=(
+            "How stdout becomes the step's result: as text without the final newline (text), parsed as JSON "
+            "(json), as a list of lines (lines), or not at all (none)."
+        ),
     )
-    ok_codes: list[int] = Field(default=[0], min_length=1, description="The exit codes that are a success.")
+    ok_codes: list[int] = Field(default=[0], min_length=1, description="The exit codes that count as success.")
 
     @field_validator("env")
     @classmethod
     def _names(cls, env: dict[str, Text]) -> dict[str, Text]:
         for name, value in env.items():
             if not name or "=" in name or "\0" in name or "\0" in str(value):
-                raise ValueError(f"cannot have the variable {name!r}: a NUL, no name, or a `=` in it")
+                raise ValueError(
+                    f"has an invalid variable {name!r}: names cannot be empty or contain `=`, and NUL is not allowed"
+                )
         return env
 
     @field_validator("shell")
@@ -84,21 +88,26 @@ class ShellConfig(BaseModel):
 
 
 class ShellExecutor(StepExecutor[ShellConfig]):
-    """Runs a script; the step's result is what it wrote to stdout, and all that it wrote goes to the log.
+    """Runs a script. Its stdout becomes the step's result, and all of its output goes to the log.
 
-    The script finds what its needs returned in the environment: texts as they are and other values as JSON in
-    COTERIE_RESULT_FETCH_ROWS (for the step `fetch-rows`) where they are small, and all of them in the JSON file that
-    COTERIE_RESULTS names. Prefer these to templates in `run`: what a template inserts, the shell reads as code. The
-    environment of this machine is what the engine's settings pass on, and no more.
+    The results of dependencies are passed in the environment. Small results are in variables such as
+    COTERIE_RESULT_FETCH_ROWS (for the step `fetch-rows`), with strings unchanged and other values as JSON. All results
+    are in the JSON file that COTERIE_RESULTS points to. Prefer these to templates in `run`, because the shell
+    interprets inserted text as code. From the host's environment, the script gets only the variables in the engine's
+    settings.
 
-    When the script has ended, so has everything that it started.
+    When the script exits, all processes that it started are terminated.
     """
 
     config_model: ClassVar[type[BaseModel]] = ShellConfig
     _spawner: Spawner | None = None
 
     async def execute(self, call: StepCall[ShellConfig]) -> Json:
-        """Raises ExitFailed with the end of stderr, ConfigurationFailure where there is no such program or folder."""
+        """Run the script and return its result.
+
+        Raise ExitFailed, with the end of stderr, if it fails. Raise ConfigurationFailure if the program or the working
+        directory does not exist.
+        """
         config = call.config
         if self._spawner is None:
             self._spawner = await self.services.resources.get(Spawner)
@@ -122,8 +131,8 @@ async def _run(spawner: Spawner, command: SpawnedCommand, output: "_Output") -> 
         return await spawner.run_command(command, output.take)
     except CannotStart as error:
         if not command.cwd.is_dir():
-            raise ConfigurationFailure(f"there is no folder {command.cwd} to run in", detail="") from None
-        raise ConfigurationFailure(f"{command.argv[0]} cannot be started: {error}", detail="") from None
+            raise ConfigurationFailure(f"working directory {command.cwd} does not exist", detail="") from None
+        raise ConfigurationFailure(f"cannot start {command.argv[0]}: {error}", detail="") from None
     except SupervisorLost as error:
         raise TemporaryFailure(str(error), detail="") from None
     finally:
@@ -131,7 +140,7 @@ async def _run(spawner: Spawner, command: SpawnedCommand, output: "_Output") -> 
 
 
 class _Output:
-    """The output of a script: line by line to the log, stdout for the result, the end of stderr for the failure."""
+    """Collects a script's output: logs each line, and retains stdout for the result and the last lines for errors."""
 
     def __init__(self, call: StepCall[ShellConfig], bytes_max: int) -> None:
         self._log = call.log
@@ -141,7 +150,7 @@ class _Output:
         self._last: dict[Stream, deque[str]] = {}
 
     def take(self, stream: Stream, data: bytes) -> None:
-        """A piece of output."""
+        """Process a chunk of output."""
         if stream == 1:
             self._stdout.add(data)
         if stream not in self._lines:
@@ -153,7 +162,7 @@ class _Output:
             self._beat("")
 
     def end(self) -> None:
-        """Ends the output; what does not end with a line break is a line too."""
+        """Log any final lines that do not end with a newline."""
         for stream, splitter in self._lines.items():
             for line in splitter.end():
                 self._line(stream, line)
@@ -163,7 +172,7 @@ class _Output:
         self._log(line)
 
     def result(self, kind: Literal["text", "json", "lines", "none"]) -> Json:
-        """The step's result. Raises ValidationFailure for what is no JSON."""
+        """Return the step's result. Raise ValidationFailure if `kind` is "json" and stdout is not valid JSON."""
         if kind == "none":
             return None
         if kind == "json":
@@ -175,40 +184,44 @@ class _Output:
     def _json(self) -> Json:
         if self._stdout.left_out:
             raise ValidationFailure(
-                f"stdout is {self._stdout.left_out} bytes longer than output_bytes_max, so it cannot be read as JSON",
+                f"stdout exceeds output_bytes_max by {self._stdout.left_out} bytes, so it cannot be parsed as JSON",
                 detail="",
             )
         try:
             return from_json(self._stdout.value)
         except ValueError as error:
-            raise ValidationFailure(f"stdout is no JSON: {error}", detail="") from None
+            raise ValidationFailure(f"stdout is not valid JSON: {error}", detail="") from None
 
     def failure(self, exit_: Exit) -> ExitFailed:
-        """Describes a bad end: with the last line of stderr (else of stdout), and below it the lines before."""
+        """Build the error for a failed script. The message has the last line of stderr (or stdout), the detail more."""
         lines = list(self._last.get(2) or self._last.get(1) or ())
         last = next((line.strip() for line in reversed(lines) if line.strip()), "")
-        hint = "; if nothing in the script sent it, the kernel may have run out of memory" if exit_.signal == 9 else ""
+        hint = (
+            "; unless the script sent this signal, it may have been killed for running out of memory"
+            if exit_.signal == 9
+            else ""
+        )
         message = f"the script ended with {exit_}{hint}" + (f": {last}" if last else "")
         return ExitFailed(message, exit_.number, detail="\n".join(lines))
 
 
 def folder_of(context: ExecutionContext, cwd: str | None) -> Path:
-    """The folder of a step: in the source tree, else in the execution's folder, else the engine's."""
-    home = context.source_dir or context.work_dir or Path(os.getcwd())
-    return home / cwd if cwd else home
+    """Return a step's working directory, relative to the source tree, the execution's directory or the current one."""
+    base = context.source_dir or context.work_dir or Path(os.getcwd())
+    return base / cwd if cwd else base
 
 
 def _argv(config: ShellConfig, env: Mapping[str, str]) -> tuple[str, ...]:
-    words = _SHELLS[config.shell] if isinstance(config.shell, str) else config.shell
-    return (_program(words[0], env.get("PATH", os.defpath)), *words[1:], config.run)
+    command = _SHELLS[config.shell] if isinstance(config.shell, str) else config.shell
+    return (_program(command[0], env.get("PATH", os.defpath)), *command[1:], config.run)
 
 
 @lru_cache(maxsize=64)
 def _program(name: str, search_path: str) -> str:
-    found = shutil.which(name, path=search_path)
-    if found is None:
-        raise ConfigurationFailure(f"the program {name!r} is not installed here (searched {search_path})", detail="")
-    return os.path.abspath(found)
+    path = shutil.which(name, path=search_path)
+    if path is None:
+        raise ConfigurationFailure(f"program {name!r} not found (searched {search_path})", detail="")
+    return os.path.abspath(path)
 
 
 def _stdin(value: Any) -> bytes | None:
@@ -218,7 +231,7 @@ def _stdin(value: Any) -> bytes | None:
 
 
 def as_text(value: Json) -> str:
-    """A value as a variable holds it: a text as it is, nothing as nothing, the rest as JSON."""
+    """Convert a value for an environment variable: strings are unchanged, None is empty, and the rest is JSON."""
     if value is None:
         return ""
     return value if isinstance(value, str) else to_json(value, bytes_mode="base64", inf_nan_mode="constants").decode()
@@ -226,22 +239,22 @@ def as_text(value: Json) -> str:
 
 @asynccontextmanager
 async def _environment(call: StepCall[ShellConfig], base: Mapping[str, str]) -> AsyncGenerator[dict[str, str]]:
-    """The script's variables, and the file of results for as long as they are used."""
+    """Yield the script's environment. The results file exists until the context exits."""
     env = {**base, **call.context.environment()}
-    own = {name: as_text(value) for name, value in call.config.env.items()}
+    step_env = {name: as_text(value) for name, value in call.config.env.items()}
     if call.context.index is not None:
         env.update(_variables({"COTERIE_ITEM": call.context.item}))
     if not call.results:
-        yield {**env, **own}
+        yield {**env, **step_env}
         return
     try:
         env.update(_variables({_variable(need): value for need, value in call.results.items()}))
         data = to_json(call.results, bytes_mode="base64", inf_nan_mode="constants")
     except PydanticSerializationError as error:
-        raise ConfigurationFailure(f"a result that this step needs is no JSON: {error}", detail="") from None
+        raise ConfigurationFailure(f"cannot serialize the result of a dependency as JSON: {error}", detail="") from None
     path = await _in_file(data, call.context.work_dir)
     try:
-        yield {**env, "COTERIE_RESULTS": path, **own}
+        yield {**env, "COTERIE_RESULTS": path, **step_env}
     finally:
         _remove(path)
 
@@ -251,30 +264,30 @@ def _variable(step: str) -> str:
 
 
 def _variables(values: Mapping[str, Json]) -> dict[str, str]:
-    """The values that are small enough for variables."""
-    found: dict[str, str] = {}
-    room = RESULT_VARIABLES_BYTES_MAX
+    """Return the values that fit in environment variables, as strings."""
+    variables: dict[str, str] = {}
+    remaining_bytes = RESULT_VARIABLES_BYTES_MAX
     for name, value in values.items():
         text = as_text(value)
         size = len(text.encode("utf-8", "surrogatepass"))
-        if size <= min(RESULT_VARIABLE_BYTES_MAX, room) and "\0" not in text:
-            found[name] = text
-            room -= size
-    return found
+        if size <= min(RESULT_VARIABLE_BYTES_MAX, remaining_bytes) and "\0" not in text:
+            variables[name] = text
+            remaining_bytes -= size
+    return variables
 
 
-async def _in_file(data: bytes, folder: Path | None) -> str:
+async def _in_file(data: bytes, directory: Path | None) -> str:
     if len(data) > INLINE_BYTES_MAX:
-        return await anyio.to_thread.run_sync(_write, data, folder)
-    return _write(data, folder)
+        return await anyio.to_thread.run_sync(_write, data, directory)
+    return _write(data, directory)
 
 
-def _write(data: bytes, folder: Path | None) -> str:
-    descriptor, path = tempfile.mkstemp(prefix="results-", suffix=".json", dir=folder)
+def _write(data: bytes, directory: Path | None) -> str:
+    descriptor, path = tempfile.mkstemp(prefix="results-", suffix=".json", dir=directory)
     with open(descriptor, "wb") as file:
         file.write(data)
     return path
 
 
 def _remove(path: str) -> None:
-    Path(path).unlink(missing_ok=True)  # a script may have removed it
+    Path(path).unlink(missing_ok=True)  # the script may have removed it

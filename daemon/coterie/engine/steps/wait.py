@@ -1,4 +1,4 @@
-"""Steps that wait: `type: wait`."""
+"""`type: wait` steps, which wait for a time, a signal or another execution."""
 
 from datetime import datetime
 from typing import ClassVar, Final
@@ -13,44 +13,46 @@ from coterie.formats.quantities import Duration, PositiveDuration
 from coterie.system.wall_clock import unix_ms
 
 LOOK_S: Final = 30.0
-"""The pause between looks at the clock, for steps that wait for a time of day."""
+"""How often a step that waits until a given time checks the system clock."""
 
 _KINDS: Final = ("seconds", "duration", "until", "signal", "execution")
 
 
 class WaitConfig(BaseModel):
-    """The configuration of a `wait` step: exactly one of seconds, duration, until, signal, execution."""
+    """The configuration of a `wait` step. Set exactly one of seconds, duration, until, signal and execution."""
 
     model_config = ConfigDict(extra="forbid")
 
-    seconds: float | None = Field(None, ge=0, allow_inf_nan=False, description="How long, in seconds.")
-    duration: Duration | None = Field(None, description="How long: 30s, 1h30m.")
-    until: AwareDatetime | None = Field(None, description="A time with its zone (RFC 3339): 2027-01-31T08:00:00Z.")
-    signal: str | None = Field(None, min_length=1, description="The name of a signal to this run.")
-    execution: str | None = Field(None, min_length=1, description="The id of another run; its end is waited for.")
+    seconds: float | None = Field(None, ge=0, allow_inf_nan=False, description="The time to wait, in seconds.")
+    duration: Duration | None = Field(None, description="The time to wait, for example 30s or 1h30m.")
+    until: AwareDatetime | None = Field(
+        None, description="The time to wait until, with a time zone (RFC 3339), for example 2027-01-31T08:00:00Z."
+    )
+    signal: str | None = Field(None, min_length=1, description="The name of a signal to wait for.")
+    execution: str | None = Field(None, min_length=1, description="The ID of another execution to wait for.")
     deadline: PositiveDuration | None = Field(
-        None, description="How long a signal is waited for before the step fails."
+        None, description="How long to wait for the signal before the step fails."
     )
 
     @model_validator(mode="after")
     def _one(self) -> "WaitConfig":
-        given = [kind for kind in _KINDS if getattr(self, kind) is not None]
-        if len(given) != 1:
-            told = " and ".join(f"'{kind}'" for kind in given) + " are given; " if given else ""
-            raise ValueError(f"{told}exactly one of {', '.join(_KINDS)} must be")
+        selected = [kind for kind in _KINDS if getattr(self, kind) is not None]
+        if len(selected) != 1:
+            prefix = " and ".join(f"'{kind}'" for kind in selected) + " cannot be combined; " if selected else ""
+            raise ValueError(f"{prefix}exactly one of {', '.join(_KINDS)} must be given")
         if self.deadline is not None and self.signal is None:
-            raise ValueError("'deadline' is for a signal alone: give the step a 'timeout'")
+            raise ValueError("'deadline' applies only to a signal: set 'timeout' on the step instead")
         return self
 
 
 class WaitExecutor(StepExecutor[WaitConfig]):
-    """Waits, across restarts. Returns a signal's data, another run's id, state and outputs, or nothing."""
+    """Waits, even across restarts. The result is the signal's data, the other execution's outcome, or None."""
 
     config_model: ClassVar[type[BaseModel]] = WaitConfig
     waits: ClassVar[bool] = True
 
     async def execute(self, call: StepCall[WaitConfig]) -> Json:
-        """Raises ValidationFailure for a signal that did not come, UserError for a run that there is not."""
+        """Wait. Raise ValidationFailure if a signal misses its deadline, or UserError for an unknown execution."""
         config = call.config
         if config.signal is not None:
             return await self._signal(call, config.signal)
@@ -70,7 +72,7 @@ class WaitExecutor(StepExecutor[WaitConfig]):
 
 
 class _Race:
-    """A signal against its deadline, which counts from the step's first start, also across restarts."""
+    """Waits for a signal until a deadline, measured from the step's first start, even across restarts."""
 
     def __init__(self, executor: WaitExecutor, call: StepCall[WaitConfig], name: str) -> None:
         self._services = executor.services
@@ -79,12 +81,12 @@ class _Race:
         self._came: list[Json] = []
 
     async def run(self, deadline_s: float) -> Json:
-        async with anyio.create_task_group() as racers:
-            racers.start_soon(self._signal, racers.cancel_scope)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._signal, tasks.cancel_scope)
             await self._services.wait_until(self._call, deadline_s)
-            racers.cancel_scope.cancel()
+            tasks.cancel_scope.cancel()
         if not self._came:
-            raise ValidationFailure(f"no signal '{self._name}' came within {deadline_s:g} s", detail="")
+            raise ValidationFailure(f"signal '{self._name}' was not received within {deadline_s:g} s", detail="")
         return self._came[0]
 
     async def _signal(self, scope: anyio.CancelScope) -> None:
@@ -93,7 +95,7 @@ class _Race:
 
 
 async def _until(at: datetime) -> None:
-    """Returns when people's clocks say so, also if this one is set right meanwhile."""
+    """Sleep until the system clock reaches `at`, even if the clock is adjusted in the meantime."""
     at_ms = at.timestamp() * 1000
-    while (left_s := (at_ms - unix_ms()) / 1000) > 0:  # noqa: ASYNC110 - no event tells that a clock was set
-        await anyio.sleep(min(left_s, LOOK_S))
+    while (remaining_s := (at_ms - unix_ms()) / 1000) > 0:  # noqa: ASYNC110 - clock changes have no event
+        await anyio.sleep(min(remaining_s, LOOK_S))

@@ -1,4 +1,4 @@
-"""Steps that run another workflow: `type: workflow`."""
+"""`type: workflow` steps, which run another workflow."""
 
 from typing import Any, ClassVar
 
@@ -14,38 +14,42 @@ class WorkflowConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    file: str | None = Field(None, description="A workflow file, relative to this one.")
-    id: str | None = Field(None, min_length=1, description="The id of a workflow that the engine knows.")
-    document: dict[str, Any] | None = Field(None, description="The workflow itself, as a plan has it.")
-    inputs: dict[str, Any] = Field(default_factory=dict, description="Its inputs.")
+    file: str | None = Field(None, description="The path of a workflow file, relative to the current file.")
+    id: str | None = Field(None, min_length=1, description="The ID of a workflow that is registered with the engine.")
+    document: dict[str, Any] | None = Field(
+        None, description="An inline workflow document (schema coterie.workflow/1)."
+    )
+    inputs: dict[str, Any] = Field(default_factory=dict, description="The inputs of the workflow.")
 
     @model_validator(mode="after")
     def _one(self) -> "WorkflowConfig":
-        if sum(one is not None for one in (self.file, self.id, self.document)) != 1:
+        if sum(source is not None for source in (self.file, self.id, self.document)) != 1:
             raise ValueError("exactly one of 'file' and 'id' must be given")
         return self
 
 
 class WorkflowExecutor(StepExecutor[WorkflowConfig]):
-    """Runs another workflow as an execution of its own. Returns its id, state and outputs."""
+    """Runs another workflow as a child execution. The result has its ID, state and outputs."""
 
     config_model: ClassVar[type[BaseModel]] = WorkflowConfig
     waits: ClassVar[bool] = True
     raw_fields: ClassVar[frozenset[str]] = frozenset({"document"})
 
     async def execute(self, call: StepCall[WorkflowConfig]) -> Json:
-        """Raises StepFailed where the other run did not complete; to try again would find the same run."""
+        """Run the child. Raise a non-retryable StepFailed if it does not complete, since a retry would reuse it."""
         config = call.config
         workflow = config.document if config.id is None else config.id
-        ended = await self.services.run_workflow(call, workflow, config.inputs)
-        if ended["state"] != "completed":
-            raise StepFailed(f"the run {ended['id']} of the workflow {ended['state']}", "validation", detail="")
-        return dict(ended)
+        outcome = await self.services.run_workflow(call, workflow, config.inputs)
+        if outcome["state"] != "completed":
+            raise StepFailed(
+                f"child execution {outcome['id']} did not complete: {outcome['state']}", "validation", detail=""
+            )
+        return dict(outcome)
 
     @classmethod
     def problems(cls, step: StepSpec, config: BaseModel) -> list[str]:
-        """A file that was not read when the workflow was."""
+        """Report a `file` that was not resolved when the parent workflow was loaded."""
         assert isinstance(config, WorkflowConfig)
         if config.file is None:
             return []
-        return ["'file' is for workflow files alone: name the workflow by 'id', or give its 'document'"]
+        return ["'file' can be used only in workflow files: refer to the workflow by 'id', or provide its 'document'"]
