@@ -1,4 +1,4 @@
-"""Serves the control socket: HTTP over a Unix socket, the one API for all clients.
+"""The daemon's API: HTTP over a Unix socket (the control socket), used by all clients.
 
-It checks and translates requests; `coterie.service` carries them out.
+This package validates and translates requests. `coterie.cluster` and the other services execute them.
 """

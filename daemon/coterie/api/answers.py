@@ -1,6 +1,6 @@
-"""Answers routes with a dataclass, turned into JSON as it is. Its `schema` names the shape of the document.
+"""JSON responses, serialized directly from dataclasses. The `schema` field identifies the type of a document.
 
-Most are those of `coterie.cluster.views`, `coterie.cluster.triggers.views` and `coterie.engine.service.views`.
+Most views are defined in `coterie.cluster.views`, `coterie.cluster.triggers.views` and `coterie.engine.service.views`.
 """
 
 from collections.abc import Callable
@@ -15,14 +15,14 @@ from starlette.responses import Response
 
 from coterie.cluster.views import IsolationView
 
-_Parts = ParamSpec("_Parts")
+_Parts = ParamSpec("_Params")
 _DESCRIBED: Final = ContextVar("described", default=False)
-"""Are the routes that are made now to tell the shapes of their answers?"""
+"""Whether the routes that are being created should declare their response schemas."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The daemon serves. Unlike its status this costs nothing to ask for, however long its history is."""
+    """The result of a health check. Unlike the status, its cost does not grow with the history."""
 
     isolation: IsolationView | None = None
     status: Literal["ok"] = "ok"
@@ -31,7 +31,7 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """The daemon has begun a clean exit; `pid` is its process."""
+    """Confirmation that the daemon has started a graceful shutdown. `pid` is its process ID."""
 
     pid: int
     schema: Literal["coterie.stopping/1"] = "coterie.stopping/1"
@@ -39,7 +39,7 @@ class Stopping:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """An uploaded source tree, to be named once by a submission."""
+    """An uploaded source tree. `source` is its ID, which is valid for one submission."""
 
     source: str
     bytes: int
@@ -48,7 +48,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """The reason for which a request failed (RFC 9457): a stable `code`, the next step, and a command's exit code."""
+    """An error response (RFC 9457), with a stable `code`, a `hint` at the next step, and the CLI's `exit_code`."""
 
     type: str
     title: str
@@ -61,38 +61,37 @@ class Problem:
 
 
 def json_answer(view: object, status: int = 200) -> Response:
-    """The document of a view."""
     return Response(to_json(view), status, media_type="application/json")
 
 
 def answers(view: type, status: int = 200) -> dict[str, Any]:
-    """The OpenAPI description of a route that answers with `view`."""
+    """Return the route decorator arguments that declare `view` as the response schema."""
     responses = {status: {"model": view}} if _DESCRIBED.get() else {}
     return {"status_code": status, "response_model": None, "responses": responses}
 
 
 def described_when_asked(create: Callable[_Parts, FastAPI]) -> Callable[_Parts, FastAPI]:
-    """Lets an application do without the shapes of its answers, until somebody asks for its OpenAPI document.
+    """Decorate an application factory so that response schemas are built only when the OpenAPI document is requested.
 
-    Nothing else needs them, and FastAPI takes a tenth of a daemon's start to work them out.
+    Nothing else uses the schemas, and building them takes FastAPI a tenth of the daemon's startup time.
     """
 
     @wraps(create)
-    def create_briefly(*parts: _Parts.args, **named: _Parts.kwargs) -> FastAPI:
+    def create_without_schemas(*args: _Parts.args, **kwargs: _Parts.kwargs) -> FastAPI:
         @cache
         def openapi() -> dict[str, Any]:
-            before = _DESCRIBED.set(True)
+            token = _DESCRIBED.set(True)
             try:
-                return create(*parts, **named).openapi()
+                return create(*args, **kwargs).openapi()
             finally:
-                _DESCRIBED.reset(before)
+                _DESCRIBED.reset(token)
 
-        app = create(*parts, **named)
-        app.openapi = openapi  # type: ignore[method-assign]  # FastAPI's own way to change the document
+        app = create(*args, **kwargs)
+        app.openapi = openapi  # type: ignore[method-assign]  # FastAPI's documented way to customize the schema
         return app
 
-    return create_briefly
+    return create_without_schemas
 
 
 def use(*_: object) -> None:
-    """Routes register themselves by their decorators; this tells type checkers that they are used."""
+    """Mark route functions as used for type checkers, which cannot see that their decorators register them."""

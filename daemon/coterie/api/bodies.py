@@ -1,4 +1,4 @@
-"""The JSON that the control socket takes: stable keys, only ever added to."""
+"""JSON request bodies of the API. Keys are stable: they may be added, but never renamed or removed."""
 
 from typing import Annotated, Any, Literal
 
@@ -13,7 +13,7 @@ USES_MAX = 1_000_000
 VALID_S_MAX = 366 * 86_400.0
 BRANCHES_MAX = 64
 DOCUMENT_BYTES_MAX = 64 * 1024 * 1024
-"""The size of a whole submission: 100,000 steps take about 10 MiB."""
+"""The maximum size of an execution submission. 100,000 steps take about 10 MiB."""
 
 Label = Annotated[str, Field(min_length=1, max_length=128)]
 Reason = Annotated[str, Field(max_length=REASON_CHARS_MAX)]
@@ -24,7 +24,7 @@ class _Body(BaseModel):
 
 
 class ValueBody(_Body):
-    """A secret or variable to keep, for runs of one `repository` or with "" for those of all."""
+    """A secret or variable to store. It applies to runs of `repository`, or to all runs if that is empty."""
 
     value: str
     environment: Short = ""
@@ -32,9 +32,9 @@ class ValueBody(_Body):
 
 
 class EnvironmentBody(_Body):
-    """The rules of an environment, for runs of one `repository` or with "" for those of all.
+    """The protection rules of an environment. They apply to runs of `repository`, or to all runs if that is empty.
 
-    `branches` and `tags` are patterns; `approvers` are members by name or id.
+    `branches` and `tags` are patterns. `approvers` are member names or IDs.
     """
 
     repository: Annotated[str, Field(max_length=4096)] = ""
@@ -44,7 +44,7 @@ class EnvironmentBody(_Body):
 
 
 class ApprovalBody(_Body):
-    """The job that may go on after an approval, all of the run where none is named; with `reject` it fails."""
+    """A decision on `job`, or on all of the run's waiting jobs if it is omitted. With `reject`, the jobs fail."""
 
     job: StepId | None = None
     reject: bool = False
@@ -52,26 +52,26 @@ class ApprovalBody(_Body):
 
 
 class CancelBody(_Body):
-    """The reason for the end of a run."""
+    """The reason for a cancellation."""
 
     reason: Reason = ""
 
 
 class CompleteBody(_Body):
-    """The output of a worker."""
+    """The output of a completed task."""
 
     output: Any = None
 
 
 class FailBody(_Body):
-    """The reason why a worker could not do its task; with `retry` another one may try."""
+    """The reason why a worker failed a task. With `retry`, another worker may attempt the task."""
 
     reason: Reason = ""
     retry: bool = False
 
 
 class InviteBody(_Body):
-    """The rights that a token gives; `valid_s` is in seconds."""
+    """The roles and labels that an invitation grants, its maximum number of `uses`, and its lifetime in seconds."""
 
     roles: Annotated[tuple[Role, ...], Field(min_length=1, max_length=4)] = (
         "submit",
@@ -83,13 +83,13 @@ class InviteBody(_Body):
 
 
 class UnregisterBody(_Body):
-    """The workflow that is to start by itself no longer."""
+    """The name of the workflow to unregister."""
 
     name: Annotated[str, Field(max_length=256)]
 
 
 class WatchBody(_Body):
-    """A git directory to watch: an absolute path on the daemon's machine. Without `branches` all of them count."""
+    """A git repository to watch, as an absolute path on the daemon's machine. Empty `branches` means all branches."""
 
     directory: PathText
     name: Annotated[str, Field(max_length=100)] = ""
@@ -97,7 +97,7 @@ class WatchBody(_Body):
 
 
 class UnwatchBody(_Body):
-    """A directory that is to be watched no longer."""
+    """A git repository to stop watching."""
 
     directory: PathText
 
@@ -107,20 +107,20 @@ class NoBody(_Body):
 
 
 class RetryBody(_Body):
-    """The step that is tried again; all that failed or were cancelled where none is named."""
+    """The step to retry. If it is omitted, all failed and cancelled steps are retried."""
 
     step: StepId | None = None
 
 
 class RerunBody(_Body):
-    """The part to repeat: everything, what did not complete (`failed`), or one step and all that depends on it."""
+    """The steps to rerun: all (the default), those that did not complete (`failed`), or `step` and its dependents."""
 
     failed: bool = False
     step: StepId | None = None
 
 
 class SkipBody(_Body):
-    """The step that counts as done without a result, and the reason."""
+    """The step to mark as finished without a result, and the reason."""
 
     step: StepId
     reason: Reason = ""
@@ -141,7 +141,7 @@ class AnswerBody(_Body):
 
 
 class ValidateBody(_Body):
-    """The workflow to look at; without a document the one that the path names."""
+    """The workflow to validate. If `document` is omitted, the workflow named in the URL path is validated."""
 
     document: dict[str, Any] | None = None
 

@@ -1,6 +1,6 @@
-"""The connections of the daemon's HTTP servers: hypercorn's protocol code, with sends that end.
+"""Connection handling for the daemon's HTTP servers: hypercorn's protocol code, with a timeout on sends.
 
-hypercorn's own are shielded from cancellation: a client that stops reading would hold up the daemon's exit for ever.
+hypercorn shields its sends from cancellation, so a client that stops reading would otherwise block shutdown forever.
 """
 
 import logging  # noqa: TID251 - Hypercorn takes a stdlib logger
@@ -26,7 +26,10 @@ log = structlog.get_logger(__name__)
 
 
 class Conversation(TCPServer):
-    """Ends with its client. The library's stays until `IDLE_TIMEOUT_S` have passed, and takes up one of our places."""
+    """A connection handler that exits as soon as its client disconnects.
+
+    hypercorn's handler would occupy a connection slot until `IDLE_TIMEOUT_S` has passed.
+    """
 
     async def _read_data(self) -> None:
         await super()._read_data()
@@ -34,18 +37,18 @@ class Conversation(TCPServer):
 
 
 class Connection:
-    """The part of a trio stream that hypercorn uses, with sends that give up."""
+    """The subset of a trio stream that hypercorn uses, with a timeout on sends."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self.socket = stream.socket
 
     async def send_all(self, data: bytes) -> None:
-        with trio.move_on_after(SEND_TIMEOUT_S) as patience:
+        with trio.move_on_after(SEND_TIMEOUT_S) as timeout_scope:
             await self._stream.send_all(data)
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             self.abort()
-            raise trio.BrokenResourceError(f"a client read nothing for {SEND_TIMEOUT_S:g} s")
+            raise trio.BrokenResourceError(f"the client did not read any data for {SEND_TIMEOUT_S:g} s")
 
     async def receive_some(self, bytes_max: int) -> bytes:
         return bytes(await self._stream.receive_some(bytes_max))
@@ -64,7 +67,7 @@ class Connection:
 
 
 class HttpServer:
-    """Answers with `app` on connections, `connections_max` at a time. `called` is what its clients connect to."""
+    """Serves an ASGI application on at most `connections_max` connections. `name` identifies the server in logs."""
 
     called: ClassVar[str]
     connections_max: ClassVar[int]
@@ -76,13 +79,13 @@ class HttpServer:
         self._connections: set[Connection] = set()
 
     async def run(self, listeners: list[trio.SocketListener]) -> None:
-        """Serves until cancelled."""
+        """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             try:
                 await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
             finally:
                 for connection in self._connections:
-                    connection.abort()  # wakes the shielded sends too
+                    connection.abort()  # This also interrupts the shielded sends.
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         connection = Connection(stream)
@@ -93,7 +96,7 @@ class HttpServer:
         self._connections.add(connection)
         try:
             await self.converse(connection)
-        except trio.BrokenResourceError as error:  # the client has ended, or reads nothing
+        except trio.BrokenResourceError as error:  # The client disconnected or stopped reading.
             log.debug("client disconnected before the response", server=self.called, reason=str(error))
         except Exception:
             log.exception("connection failed", server=self.called)
@@ -102,7 +105,7 @@ class HttpServer:
             connection.abort()
 
     async def converse(self, connection: Connection) -> None:
-        """Answers the requests of one client until it goes."""
+        """Serve the requests of one client until it disconnects."""
         state = ConnectionState({})
         await Conversation(self._app, self._config, self._context, state, cast("Any", connection)).run()
 

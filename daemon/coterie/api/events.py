@@ -1,4 +1,4 @@
-"""Sends changes as server-sent events (html.spec.whatwg.org, section "Server-sent events")."""
+"""Streams changes as server-sent events (html.spec.whatwg.org, section "Server-sent events")."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,26 +13,27 @@ from coterie.engine.service.following import Watch
 from coterie.engine.service.service import Executions
 from coterie_protocols.errors import NotFound
 
-PAUSE_S = 0.05  # after each event: a burst of changes to a run reaches a client as a few, the last one surely
+PAUSE_S = 0.05  # The pause after each event. It coalesces bursts of changes; the last change is always sent.
 
 
 @asynccontextmanager
 async def event_stream(daemon: Daemon, run: str | None) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """Events of this peer: `run` with coterie.run/1, and `coterie` with coterie.status/1.
+    """Stream `run` events (coterie.run/1) and `coterie` events (coterie.status/1).
 
-    With `run` (a unique prefix; raises NotFound) its present state comes first, and nothing of other runs.
+    If `run` (a unique ID prefix) is given, stream only that run, starting with its current state. Raise NotFound if
+    there is no such run.
     """
-    only = None if run is None else daemon.run(run).run
+    run_id = None if run is None else daemon.run(run).run
     with daemon.changes() as changes:
-        yield _changes_of_runs(daemon, changes, only)
+        yield _changes_of_runs(daemon, changes, run_id)
 
 
 async def _changes_of_runs(
-    daemon: Daemon, changes: AsyncIterator[str | None], only: str | None
+    daemon: Daemon, changes: AsyncIterator[str | None], run_id: str | None
 ) -> AsyncIterator[bytes]:
-    yield _present(daemon, only)
+    yield _present(daemon, run_id)
     async for change in changes:
-        if only is None or change == only:
+        if run_id is None or change == run_id:
             yield _present(daemon, change)
             await trio.sleep(PAUSE_S)
 
@@ -43,14 +44,15 @@ def _present(daemon: Daemon, run: str | None) -> bytes:
     try:
         return _event("run", daemon.run(run))
     except NotFound:
-        return HEARTBEAT  # forgotten since it changed
+        return HEARTBEAT  # The run was pruned after it changed.
 
 
 @asynccontextmanager
 async def execution_stream(executions: Executions, id_: str) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """`execution` events with coterie.execution/1, at most ten a second, and `step` events; ends with the execution.
+    """Stream `execution` events (coterie.execution/1, at most ten per second) and `step` events.
 
-    The present state comes first, and the last one last. Raises NotFound.
+    The stream starts with the current state and ends with the final state. Raise NotFound if there is no such
+    execution.
     """
     async with executions.following.watch(id_) as watch:
         yield _changes_of_execution(watch)
@@ -65,7 +67,7 @@ async def _changes_of_execution(watch: Watch) -> AsyncIterator[bytes]:
         while steps := await watch.steps():
             yield b"".join([_event("step", step) for step in steps])
             if view.status not in RUN_ENDED:
-                break  # the rest has time
+                break  # The remaining steps are sent with the next update.
         yield _event("execution", view)
 
 

@@ -1,4 +1,4 @@
-"""Tells a page that something changed, not what it is like now: the page asks for what it shows."""
+"""The dashboard's change feed. Events carry only IDs; the dashboard then requests the data that it displays."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -11,25 +11,29 @@ from coterie.cluster.interface import Daemon
 from coterie.engine.service.service import Executions
 
 TOGETHER_S: Final = 0.25
-"""The first change of a burst goes out at once, and those within so many seconds after it together."""
+"""The first change of a burst is sent immediately. Further changes within this interval are sent as one event."""
 BEGINNING: Final = b"retry: 2000\n\n"
 
 
 @asynccontextmanager
 async def feed(daemon: Daemon, executions: Executions | None) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """`changes` events with the ids of `runs` and `executions`, and `coterie` for members, schedules and the like."""
+    """Stream `changes` events.
+
+    Each event lists the IDs of changed `runs` and `executions`. Its `coterie` flag is set if anything else changed,
+    such as members or schedules.
+    """
     with daemon.changes() as changes:
         async with trio.open_nursery() as nursery:
-            news = _News()
-            nursery.start_soon(news.of_runs, changes)
+            pending = _News()
+            nursery.start_soon(pending.of_runs, changes)
             if executions is not None:
-                nursery.start_soon(news.of_executions, executions)
-            yield _told(news)
+                nursery.start_soon(pending.of_executions, executions)
+            yield _told(pending)
             nursery.cancel_scope.cancel()
 
 
 class _News:
-    """Collects what has yet to be told."""
+    """Collects the changes that have not been sent yet."""
 
     def __init__(self) -> None:
         self.come = trio.Event()
@@ -52,14 +56,14 @@ class _News:
                 self.come.set()
 
     def take(self) -> bytes:
-        told = {"runs": list(self._runs), "coterie": self._coterie, "executions": list(self._executions)}
+        payload = {"runs": list(self._runs), "coterie": self._coterie, "executions": list(self._executions)}
         self.come, self._runs, self._executions, self._coterie = trio.Event(), {}, {}, False
-        return b"event: changes\ndata: %b\n\n" % to_json(told)
+        return b"event: changes\ndata: %b\n\n" % to_json(payload)
 
 
-async def _told(news: _News) -> AsyncIterator[bytes]:
+async def _told(pending: _News) -> AsyncIterator[bytes]:
     yield BEGINNING
     while True:
-        await news.come.wait()
-        yield news.take()
+        await pending.come.wait()
+        yield pending.take()
         await trio.sleep(TOGETHER_S)

@@ -1,4 +1,4 @@
-"""Stands between the socket and the routes: bounds every request, and turns every error into a problem document."""
+"""ASGI middleware that limits the size and duration of requests, and converts errors to problem documents."""
 
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from http import HTTPStatus
@@ -21,16 +21,16 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 BODY_BYTES_MAX = 4 * 1024 * 1024
 BODY_TIMEOUT_S = 10.0
 WARNING_HEADER = b"coterie-warning"
-"""A warning for the user whatever was asked for, percent-encoded."""
+"""A percent-encoded warning for the user that is independent of the request."""
 
 log = structlog.get_logger(__name__)
 
 
 class Guard:
-    """ASGI middleware. A POST to a path in `streamed` reads its body itself, within bounds of its own.
+    """Enforces request limits and handles errors.
 
-    `large` has the bytes that a body may have at those paths where that is more than BODY_BYTES_MAX.
-    What `warning` says stands in a header of each answer.
+    A POST to a path in `streamed` is passed through, and its route enforces its own limits. `large` maps paths to body
+    size limits above BODY_BYTES_MAX. The text that `warning` returns is added as a header to every response.
     """
 
     def __init__(
@@ -46,15 +46,14 @@ class Guard:
         self._warning = warning
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers one request."""
         if scope["type"] != "http":
-            return  # no websockets, no lifespan: hypercorn closes what is not answered
+            return  # WebSockets and lifespan events are unsupported; hypercorn closes unhandled scopes.
         response = _Response(send, self._warning())
         try:
             streamed = scope["method"] == "POST" and scope["path"] in self._streamed
-            bounded = receive if streamed else await _whole_body(receive, self._bytes_max(scope))
-            await self._inner(scope, bounded, response.send)
-        except Exception as error:  # noqa: BLE001 - the border between requests: ours go to the log, the user's to the user
+            limited_receive = receive if streamed else await _whole_body(receive, self._bytes_max(scope))
+            await self._inner(scope, limited_receive, response.send)
+        except Exception as error:  # noqa: BLE001 - request boundary: log bugs, and return user errors
             await self._fail(scope, receive, response, error)
 
     def _bytes_max(self, scope: Scope) -> int:
@@ -63,19 +62,19 @@ class Guard:
     async def _fail(self, scope: Scope, receive: Receive, response: "_Response", error: Exception) -> None:
         problem = _problem_in(error, scope["method"], scope["path"])
         if response.started:
-            # Too late for a document. An answer that is left unfinished makes hypercorn break the connection off.
-            log.info("stream broken off", path=scope["path"], reason=str(error))
+            # It is too late to send a problem document. hypercorn aborts the connection if the response is incomplete.
+            log.info("response stream aborted", path=scope["path"], reason=str(error))
             return
         await send_problem(receive, response.send, problem)
 
 
 def _problem_in(error: Exception, method: str, path: str) -> Problem:
-    """The answer to a request that raised `error`; our own bugs go to the log."""
-    told = told_to_user(error)
-    if told is None:
+    """Return the problem document for a request that raised `error`. Log the error if it is a bug."""
+    user_error = told_to_user(error)
+    if user_error is None:
         log.error("request failed", method=method, path=path, exc_info=error)
         return problem_of_bug()
-    return problem_of(told)
+    return problem_of(user_error)
 
 
 class _Response:
@@ -92,36 +91,36 @@ class _Response:
 
 
 async def _whole_body(receive: Receive, bytes_max: int) -> Receive:
-    """Reads the body to its end and returns a `receive` that gives it in one piece, then waits for the end."""
+    """Read the whole body, and return a `receive` that yields it as one message and then delegates to the original."""
     body = bytearray()
-    more = True
-    with trio.move_on_after(BODY_TIMEOUT_S) as patience:
-        while more:
+    has_more = True
+    with trio.move_on_after(BODY_TIMEOUT_S) as timeout_scope:
+        while has_more:
             message = await receive()
             if message["type"] == "http.disconnect":
                 break
             body += message.get("body", b"")
-            more = message.get("more_body", False)
+            has_more = message.get("more_body", False)
             if len(body) > bytes_max:
-                raise RequestRefused(
-                    HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"the request has more than {bytes_max} bytes"
-                )
-    if patience.cancelled_caught:
-        raise RequestRefused(HTTPStatus.REQUEST_TIMEOUT, f"the request took longer than {BODY_TIMEOUT_S:g} s")
-    waiting: list[Message] = [{"type": "http.request", "body": bytes(body), "more_body": False}]
+                raise RequestRefused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"the request body exceeds {bytes_max} bytes")
+    if timeout_scope.cancelled_caught:
+        raise RequestRefused(
+            HTTPStatus.REQUEST_TIMEOUT, f"the request body was not received within {BODY_TIMEOUT_S:g} s"
+        )
+    buffered: list[Message] = [{"type": "http.request", "body": bytes(body), "more_body": False}]
 
     async def replay() -> Message:
-        return waiting.pop() if waiting else await receive()
+        return buffered.pop() if buffered else await receive()
 
     return replay
 
 
 async def send_problem(receive: Receive, send: Send, problem: Problem) -> None:
-    """Answers a request with a problem document, whatever is left of its body."""
+    """Send a problem document, discarding any unread part of the request body."""
     body = body_of(problem)
     headers = [(b"content-type", MEDIA_TYPE.encode()), (b"content-length", str(len(body)).encode())]
     async with trio.open_nursery() as nursery:
-        # hypercorn waits for room in the queue of a body that nobody reads: keep it empty.
+        # hypercorn blocks when the queue of an unread body is full, so keep draining it.
         nursery.start_soon(_discard, receive)
         await send({"type": "http.response.start", "status": problem.status, "headers": headers})
         await send({"type": "http.response.body", "body": body})

@@ -1,4 +1,4 @@
-"""The process and the user of the client whose connection to the control socket is being served."""
+"""The process ID and user of the client whose control socket connection is being served."""
 
 import os
 import pwd
@@ -10,7 +10,7 @@ PEER_UID: ContextVar[int] = ContextVar("coterie_control_peer_uid")
 
 
 def describe_peer_user() -> str:
-    """Returns the client's user as `UID:NAME`."""
+    """Return the client's user as `UID:NAME`."""
     uid = PEER_UID.get(os.geteuid())
     return f"{uid}:{_look_up_user_name(uid)}"
 

@@ -1,4 +1,4 @@
-"""Problem documents (RFC 9457): what the control socket answers when a request fails, and who is to blame."""
+"""Problem documents (RFC 9457), the error responses of the API."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -24,7 +24,7 @@ HTTP_OF_EXIT = {
 
 
 class RequestRefused(UserError):
-    """The request itself is at fault: too large, too slow, malformed. `status` is the HTTP status to answer."""
+    """The request is too large, too slow or malformed. `status` is the HTTP status of the response."""
 
     code = "bad-request"
 
@@ -34,40 +34,40 @@ class RequestRefused(UserError):
 
 
 def problem_of(error: UserError) -> Problem:
-    """The problem document of a user's error."""
-    given = error.status if isinstance(error, RequestRefused) else None
-    status = given or HTTP_OF_EXIT.get(error.exit_code, HTTPStatus.INTERNAL_SERVER_ERROR)
+    """Return the problem document for a user error."""
+    explicit_status = error.status if isinstance(error, RequestRefused) else None
+    status = explicit_status or HTTP_OF_EXIT.get(error.exit_code, HTTPStatus.INTERNAL_SERVER_ERROR)
     return _problem(status, error.code, error.message, error.hint, error.exit_code)
 
 
 def problem_of_bug() -> Problem:
-    """The problem document of our own bug; what it was stands in the daemon's log alone."""
+    """Return the problem document for a bug. The details are written only to the daemon's log."""
     return _problem(
         HTTPStatus.INTERNAL_SERVER_ERROR,
         "internal",
-        "the daemon hit a bug of its own",
-        "the daemon's log holds the traceback; please report it",
+        "internal error in the daemon",
+        "please report this bug, with the traceback from the daemon's log",
         EXIT_INTERNAL,
     )
 
 
 def problem_of_status(status: int, detail: str) -> Problem:
-    """The problem document of a plain HTTP error such as an unknown path."""
+    """Return the problem document for a plain HTTP error, such as an unknown path."""
     return _problem(HTTPStatus(status), "bad-request", detail, "see /v1/openapi.json", EXIT_USAGE)
 
 
 def sentence_of(problems: Sequence[Mapping[str, Any]]) -> str:
-    """Describes the errors that pydantic found in a request, each with its place."""
-    told: list[str] = []
+    """Format pydantic's validation errors as one line, each with its location in the request."""
+    messages: list[str] = []
     for problem in problems[:VALIDATION_PROBLEMS_MAX]:
-        place = cast("tuple[str | int, ...]", problem["loc"])
-        told.append(f"{'.'.join(str(part) for part in place)}: {problem['msg']}")
-    return "; ".join(told)
+        location = cast("tuple[str | int, ...]", problem["loc"])
+        messages.append(f"{'.'.join(str(part) for part in location)}: {problem['msg']}")
+    return "; ".join(messages)
 
 
-def body_of(problem: Problem, **more: str) -> bytes:
-    """The document as bytes, with further members."""
-    return to_json({**asdict(problem), **more})
+def body_of(problem: Problem, **extensions: str) -> bytes:
+    """Serialize a problem document, adding the given extension members."""
+    return to_json({**asdict(problem), **extensions})
 
 
 def _problem(status: HTTPStatus, code: str, detail: str, hint: str, exit_code: int) -> Problem:

@@ -1,4 +1,4 @@
-"""Serves the control socket, HTTP/1.1 on a Unix socket, to those who may use it."""
+"""The control socket server: HTTP/1.1 on a Unix socket, restricted to authorized clients."""
 
 import os
 import socket
@@ -29,16 +29,17 @@ from coterie_protocols.errors import NotAllowed, UserError
 _METHODS: Final = ("GET", "POST", "PUT", "DELETE")
 
 _STRANGER: Final = NotAllowed(
-    "this daemon is for its own user and root",
-    "run the command as one of them, or name a group in the daemon's setting `socket_group`",
+    "only the daemon's user and root may use this daemon",
+    "run the command as one of these users, or grant access to a group with the daemon's `socket_group` setting",
 )
 _UNKNOWN: Final = NotAllowed(
-    "the daemon cannot tell whether a job sent this: /proc hides your processes from it",
-    "run the command as root, or let the daemon's user see them: mount /proc with gid=GROUP beside its hidepid=",
+    "the daemon cannot verify that this request is not from a job: /proc hides your processes from it",
+    "run the command as root, or mount /proc with gid=GROUP in addition to hidepid= so that the daemon's user "
+    "can see your processes",
 )
 _JOB: Final = NotAllowed(
-    "a step of a job has no say here",
-    "who submits runs has the rights of this machine, and jobs come from others: do it outside of jobs",
+    "job steps are not allowed to use the control socket",
+    "run the command outside a job: the socket grants this machine's permissions, and jobs may come from other members",
 )
 
 log = structlog.get_logger(__name__)
@@ -54,10 +55,11 @@ async def serve(
     version: str,
     has_group: bool = False,
 ) -> None:
-    """Serves `daemon`, and those `services` that it has, on a Unix socket until cancelled.
+    """Serve `daemon` and the available `services` on a Unix socket until cancelled.
 
-    Uploaded source trees wait in `incoming_dir`, each of `source_bytes_max` bytes at most. With `has_group`, the file
-    of the socket says who may connect; else only root and this process's own user may, whatever the file says.
+    Uploaded source trees are stored in `incoming_dir` and limited to `source_bytes_max` bytes each. With `has_group`,
+    the permissions of the socket file decide who may connect. Otherwise only root and the daemon's user may connect,
+    regardless of those permissions.
     """
     uploads = Uploads(incoming_dir, source_bytes_max)
     uploads.clear()
@@ -70,21 +72,21 @@ async def serve(
 
 async def serve_without_daemon(
     listener: socket.socket,
-    complaint: Callable[[], UserError],
+    get_error: Callable[[], UserError],
     stop: Callable[[], None],
     has_group: bool,
     data_dir: Path,
 ) -> None:
-    """Answers every request with the same complaint, save the one to stop, until cancelled."""
-    await ControlServer(_waiting_app(complaint, stop, data_dir), has_group).run(_listeners(listener))
+    """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop`."""
+    await ControlServer(_waiting_app(get_error, stop, data_dir), has_group).run(_listeners(listener))
 
 
 def _listeners(listener: socket.socket) -> list[trio.SocketListener]:
     return [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
 
 
-def _waiting_app(complaint: Callable[[], UserError], stop: Callable[[], None], data_dir: Path) -> Application:
-    """Answers while this machine is no member yet, or no longer; knows one request, `/v1/stop`."""
+def _waiting_app(get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path) -> Application:
+    """Create the application that runs while this machine is not a member. It supports only `/v1/stop`."""
 
     async def stop_soon() -> None:
         stop()
@@ -94,16 +96,16 @@ def _waiting_app(complaint: Callable[[], UserError], stop: Callable[[], None], d
         response.background = BackgroundTask(stop_soon)
         return response
 
-    async def complain(_: Request) -> Response:
-        problem = problem_of(complaint())
+    async def reject(_: Request) -> Response:
+        problem = problem_of(get_error())
         return Response(body_of(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
 
-    routes = [Route("/v1/stop", begin_stop, methods=["POST"]), Route("/{path:path}", complain, methods=_METHODS)]
+    routes = [Route("/v1/stop", begin_stop, methods=["POST"]), Route("/{path:path}", reject, methods=_METHODS)]
     return Guard(Starlette(routes=routes), streamed=frozenset(), large={})
 
 
 class ControlServer(HttpServer):
-    """Checks the credentials of each client before it serves any request."""
+    """Checks the credentials of each client before serving any request."""
 
     called = "the control socket"
     connections_max = 128
@@ -113,16 +115,16 @@ class ControlServer(HttpServer):
         self._has_group = has_group
 
     async def converse(self, connection: Connection) -> None:
-        """Answers a client that may use the socket, and tells any other why it may not."""
+        """Serve an authorized client, or send an unauthorized client the reason for its rejection."""
         pid, uid = connection.client()
         PEER_UID.set(uid)
         PEER_PID.set(pid)
-        refusal = self._refusal(pid, uid)
-        if refusal is not None:
-            log.warning("refused a client at the control socket", pid=pid, uid=uid, reason=refusal.message)
+        rejection = self._refusal(pid, uid)
+        if rejection is not None:
+            log.warning("rejected a control socket client", pid=pid, uid=uid, reason=rejection.message)
             with trio.move_on_after(IDLE_TIMEOUT_S):
-                await connection.receive_some(HEADERS_BYTES_MAX)  # or the client takes it for no connection at all
-            await connection.send_all(_encode_rejection(refusal))
+                await connection.receive_some(HEADERS_BYTES_MAX)  # Otherwise the client sees a failed connection.
+            await connection.send_all(_encode_rejection(rejection))
             return
         await super().converse(connection)
 
@@ -136,7 +138,7 @@ class ControlServer(HttpServer):
 
 
 def _encode_rejection(error: NotAllowed) -> bytes:
-    """Returns a complete HTTP response, so that no request of a rejected client is ever parsed."""
+    """Return a complete HTTP response, so that the request of a rejected client never has to be parsed."""
     problem = problem_of(error)
     body = body_of(problem)
     head = f"HTTP/1.1 {problem.status} \r\ncontent-type: {MEDIA_TYPE}\r\ncontent-length: {len(body)}\r\n\r\n"

@@ -1,4 +1,4 @@
-"""Names the services that a daemon may have behind its control socket, beside `Daemon`."""
+"""The optional services that the API exposes in addition to `Daemon`."""
 
 from dataclasses import dataclass
 
@@ -17,7 +17,7 @@ from coterie.retention.disk import Disk
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """The services of a daemon. There are no routes for those that are None."""
+    """The optional services of a daemon. A service that is None has no routes."""
 
     executions: Executions | None = None
     triggers: Triggers | None = None

@@ -1,4 +1,4 @@
-"""The file of the control socket: whose it is, and whether somebody listens there already."""
+"""Creates the control socket file, sets its permissions, and replaces stale sockets."""
 
 import grp
 import os
@@ -20,35 +20,35 @@ CREDENTIALS_BYTES = _CREDENTIALS.size
 
 @contextmanager
 def control_socket(path: Path, group: str = "") -> Generator[socket.socket]:
-    """The listening control socket of this process; its file is gone when the context ends. Raises UserError.
+    """Listen on the control socket, and remove its file on exit. Raise UserError if it cannot be created.
 
-    The members of `group` may use it too.
+    Members of `group` may also use the socket.
     """
     listener = _bind(path, group)
     try:
         yield listener
     finally:
-        path.unlink(missing_ok=True)  # while we still listen, nobody can have taken the path over
+        path.unlink(missing_ok=True)  # Unlink before closing, so that no other daemon can own the path yet.
         listener.close()
 
 
 def _bind(path: Path, group: str) -> socket.socket:
-    """A listening Unix socket at `path`, for its owner and a group; a socket that a dead daemon left is replaced.
+    """Create a listening Unix socket at `path` for its owner and `group`, replacing a stale socket.
 
-    Raises UserError where another daemon listens, where something else lies, or where the directory can't be written.
+    Raise UserError if another daemon is listening, the path is not a socket, or the directory is not writable.
     """
     length = len(os.fsencode(path))
     if length > SOCKET_PATH_BYTES_MAX:
         raise UserError(
-            f"the socket path {path} has {length} bytes; the system allows {SOCKET_PATH_BYTES_MAX}",
-            "choose a shorter one with --socket or COTERIE_SOCKET",
+            f"the socket path {path} is {length} bytes long, but the system limit is {SOCKET_PATH_BYTES_MAX}",
+            "choose a shorter path with --socket or COTERIE_SOCKET",
         )
     group_id = _id_of(group) if group else None
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700 if group_id is None else 0o755)
         _remove_dead(path)
-        os.fchmod(listener.fileno(), 0o600)  # on Linux the file is made with the mode of the socket: never wider
+        os.fchmod(listener.fileno(), 0o600)  # Linux creates the file with this mode, so it is never more open.
         listener.bind(os.fspath(path))
         os.chmod(path, 0o600)
         if group_id is not None:
@@ -58,8 +58,8 @@ def _bind(path: Path, group: str) -> socket.socket:
     except OSError as error:
         listener.close()
         raise UserError(
-            f"cannot make the control socket {path}: {error.strerror or error}",
-            "choose a place that can be written with --socket or COTERIE_SOCKET",
+            f"cannot create the control socket {path}: {error.strerror or error}",
+            "choose a writable location with --socket or COTERIE_SOCKET",
         ) from error
     except UserError:
         listener.close()
@@ -71,7 +71,9 @@ def _id_of(group: str) -> int:
     try:
         return grp.getgrnam(group).gr_gid
     except KeyError:
-        raise UserError(f"`socket_group`: there is no group {group}", f"make it: sudo groupadd {group}") from None
+        raise UserError(
+            f"`socket_group`: the group {group} does not exist", f"create it: sudo groupadd {group}"
+        ) from None
 
 
 def _open_to(path: Path, group: str, group_id: int) -> None:
@@ -80,14 +82,14 @@ def _open_to(path: Path, group: str, group_id: int) -> None:
     except PermissionError:
         path.unlink()
         raise UserError(
-            f"`socket_group`: this daemon's user is not in the group {group}, and cannot give it the control socket",
-            f"let it in with `sudo usermod -aG {group} USER`, and start the daemon in a new session",
+            f"`socket_group`: cannot assign the control socket to the group {group}: the daemon's user is not a member",
+            f"add the user with `sudo usermod -aG {group} USER`, then start the daemon from a new login session",
         ) from None
     os.chmod(path, 0o660)
 
 
 def pid_and_uid_of(raw: bytes) -> tuple[int, int]:
-    """Process and user in a `struct ucred`, which SO_PEERCRED tells of who connected (unix(7))."""
+    """Return the process ID and user ID from the `struct ucred` that SO_PEERCRED returns (unix(7))."""
     pid, uid, _ = _CREDENTIALS.unpack(raw)
     return pid, uid
 
@@ -98,11 +100,11 @@ def _remove_dead(path: Path) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise UserError(f"{path} exists and is no socket", "move it away, or choose another path with --socket")
+        raise UserError(f"{path} exists and is not a socket", "move the file, or choose another path with --socket")
     if _is_alive(path):
         raise UserError(
-            f"another daemon listens on {path}",
-            "stop it with `coterie down`, or give this one its own --socket and --data-dir",
+            f"another daemon is listening on {path}",
+            "stop it with `coterie down`, or start this daemon with a different --socket and --data-dir",
         )
     path.unlink(missing_ok=True)
 
@@ -115,5 +117,5 @@ def _is_alive(path: Path) -> bool:
         except (ConnectionRefusedError, FileNotFoundError):
             return False
         except TimeoutError:
-            return True  # somebody holds a full queue of connections: stuck, yet alive
+            return True  # The backlog is full: the listener is unresponsive, but it exists.
         return True

@@ -1,6 +1,6 @@
-"""Answers without a known end: server-sent events, and logs that grow.
+"""Streaming responses of unknown length, such as server-sent events and growing logs.
 
-The source is opened, read and closed in one task, since it may hold a nursery of its own.
+The source is opened, read and closed in a single task, because it may contain a nursery.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -18,14 +18,14 @@ Source = Callable[[], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 
 EVENT_STREAM: Final = "text/event-stream"
 HEARTBEAT_S: Final = 15.0
-"""Clients take a stream of events for dead that is silent for three times as long."""
+"""The heartbeat interval. Clients consider an event stream dead after three intervals without data."""
 HEARTBEAT: Final = b": still here\n\n"
 
 
 class StreamResponse(Response):
-    """Sends what `source` yields until it ends or the client leaves; between events also signs of life.
+    """Streams the chunks of `source` until it ends or the client disconnects. Event streams also get heartbeats.
 
-    An error of the source before its first chunk becomes a problem document; a later one breaks the stream off.
+    An error before the first chunk becomes a problem document. A later error aborts the stream.
     """
 
     def __init__(self, source: Source, media_type: str, headers: Mapping[str, str] | None = None) -> None:
@@ -34,11 +34,10 @@ class StreamResponse(Response):
         self._source = source
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers one request."""
         body = _Body(send, self._start)
         async with trio.open_nursery() as nursery:
-            gone = partial(_cancel_when_gone, receive, nursery.cancel_scope)
-            nursery.start_soon(gone)
+            watch_disconnect = partial(_cancel_when_gone, receive, nursery.cancel_scope)
+            nursery.start_soon(watch_disconnect)
             if self.media_type == EVENT_STREAM:
                 nursery.start_soon(body.stay_alive)
             async with self._source() as source, closing(source) as chunks:
@@ -48,12 +47,12 @@ class StreamResponse(Response):
         await body.end()
 
     def _start(self) -> Message:
-        """Starts the response, with headers that the source may have set as it was opened."""
+        """Return the response's start message, including any headers that the source set when it was opened."""
         return {"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers}
 
 
 class _Body:
-    """The body of one answer; its head goes out with the first chunk."""
+    """Sends the body of one response. The status and headers are sent with the first chunk."""
 
     def __init__(self, send: Send, start: Callable[[], Message]) -> None:
         self._send = send
@@ -63,14 +62,13 @@ class _Body:
         self._sent_at = trio.current_time()
 
     async def send(self, chunk: bytes) -> None:
-        """Sends a chunk."""
         async with self._sending:
             await self._begin()
             await self._send({"type": "http.response.body", "body": chunk, "more_body": True})
             self._sent_at = trio.current_time()
 
     async def stay_alive(self) -> None:
-        """Sends a comment whenever HEARTBEAT_S have passed since the last chunk, whatever its source is busy with."""
+        """Send an SSE comment whenever no chunk has been sent for HEARTBEAT_S, even while the source is busy."""
         while True:
             await trio.sleep_until(self._sent_at + HEARTBEAT_S)
             if not self._started:
@@ -79,7 +77,6 @@ class _Body:
                 await self.send(HEARTBEAT)
 
     async def end(self) -> None:
-        """Ends the response."""
         await self._begin()
         await self._send({"type": "http.response.body", "body": b""})
 

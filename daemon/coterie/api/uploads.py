@@ -1,4 +1,7 @@
-"""Source trees on their way in: the daemon may run as another user or with its own /tmp, so clients send the bytes."""
+"""Uploads of source trees.
+
+Clients send file contents instead of paths, because the daemon may run as another user or with a private /tmp.
+"""
 
 import os
 import secrets
@@ -18,7 +21,7 @@ CHUNK_TIMEOUT_S = 30.0
 
 
 class Uploads:
-    """Uploaded tar files in `directory`, each at most `bytes_max` long, until a submission takes them."""
+    """Stores uploaded tar files of at most `bytes_max` bytes in `directory` until a submission consumes them."""
 
     def __init__(self, directory: Path, bytes_max: int) -> None:
         self._directory = directory
@@ -26,18 +29,21 @@ class Uploads:
         self._pending: dict[str, Path] = {}
 
     def clear(self) -> None:
-        """Makes the directory, and removes what an earlier daemon left in it."""
+        """Create the directory, and delete any uploads left by a previous daemon."""
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for left in self._directory.glob("*.tar"):
-            left.unlink()
+        for stale_file in self._directory.glob("*.tar"):
+            stale_file.unlink()
 
     async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[str, int]:
-        """Stores an upload and returns (name, bytes). Raises RequestRefused, and TryLater when the disk is full."""
+        """Store an upload, and return its name and size in bytes.
+
+        Raise RequestRejected if the upload is too large or stalls, and TryLater if the disk is full.
+        """
         name = secrets.token_hex(16)
         path = self._directory / f"{name}.tar"
         try:
             size = await self._write(path, chunks)
-        except BaseException:  # also when cancelled, as by a client that hangs up: nobody else knows of the file
+        except BaseException:  # Includes cancellation by a client disconnect; the file is not tracked yet.
             path.unlink(missing_ok=True)
             raise
         while len(self._pending) >= PENDING_MAX:
@@ -47,12 +53,15 @@ class Uploads:
 
     @contextmanager
     def taken(self, name: str | None) -> Generator[Path | None]:
-        """The file of an upload, for the one submission that names it; None without a name. Raises NotFound."""
+        """Yield the file of an upload and delete it afterward, or yield None if `name` is None. May raise NotFound."""
         if name is None:
             yield None
             return
         if name not in self._pending:
-            raise NotFound(f"no uploaded source {name!r}", "upload it to /v1/sources first; each serves one submission")
+            raise NotFound(
+                f"uploaded source {name!r} not found",
+                "upload it to /v1/sources first; an upload is valid for only one submission",
+            )
         path = self._pending.pop(name)
         try:
             yield path
@@ -67,13 +76,13 @@ class Uploads:
                 if size > self._bytes_max:
                     raise RequestRefused(
                         HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
-                        f"the source tree has more than {self._bytes_max} bytes",
-                        "leave large files out with .gitignore, or raise blob_bytes_max",
+                        f"the source tree exceeds {self._bytes_max} bytes",
+                        "exclude large files with .gitignore, or increase blob_bytes_max",
                     )
                 try:
                     file.write(chunk)
                 except OSError as error:
-                    raise TryLater(f"the source tree can't be stored: {error.strerror}", "free some space") from error
+                    raise TryLater(f"cannot store the source tree: {error.strerror}", "free some disk space") from error
         return size
 
 
@@ -82,7 +91,7 @@ def _private_file(path: Path) -> IO[bytes]:
 
 
 async def in_time(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
-    """The chunks of an upload. Raises RequestRefused where it stands still."""
+    """Yield the chunks of an upload. Raise RequestRejected if the upload stalls."""
     while (chunk := await _next(chunks)) is not None:
         yield chunk
 
@@ -92,4 +101,4 @@ async def _next(chunks: AsyncIterator[bytes]) -> bytes | None:
         with trio.fail_after(CHUNK_TIMEOUT_S):
             return await anext(chunks, None)
     except trio.TooSlowError:
-        raise RequestRefused(HTTPStatus.REQUEST_TIMEOUT, "the upload stood still for too long") from None
+        raise RequestRefused(HTTPStatus.REQUEST_TIMEOUT, "the upload timed out waiting for data") from None

@@ -1,1 +1,1 @@
-"""The routes of the control socket, one module for each feature."""
+"""The API routes, with one module per feature."""

@@ -1,4 +1,4 @@
-"""The routes under /v1, each a thin translation between HTTP and the `Daemon` protocol."""
+"""The FastAPI application and its core routes, which translate between HTTP and the `Daemon` protocol."""
 
 import os
 from contextlib import aclosing
@@ -44,7 +44,7 @@ OPENAPI_PATH = "/v1/openapi.json"
 
 @described_when_asked
 def create_app(daemon: Daemon, services: Services, uploads: Uploads, version: str) -> FastAPI:
-    """The application that serves `daemon`, and those `services` that it has."""
+    """Create the application, with routes for `daemon` and for each service that is present."""
     app = FastAPI(
         title="Coterie control socket",
         version=version,
@@ -86,8 +86,10 @@ def create_app(daemon: Daemon, services: Services, uploads: Uploads, version: st
     if services.disk is not None:
         app.include_router(disk_routes(services.disk))
     warning = services.membership.warning if services.membership is not None else str
-    large = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
-    app.add_middleware(cast("Any", Guard), streamed=frozenset({SOURCES_PATH, BLOBS_PATH}), large=large, warning=warning)
+    body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
+    app.add_middleware(
+        cast("Any", Guard), streamed=frozenset({SOURCES_PATH, BLOBS_PATH}), large=body_limits, warning=warning
+    )
     app.add_exception_handler(RequestValidationError, _invalid)
     app.add_exception_handler(HTTPException, _plain)
     return app
@@ -98,47 +100,47 @@ def _views(daemon: Daemon) -> APIRouter:
 
     @router.get("/v1/status", **answers(views.StatusView))
     async def status() -> Response:
-        """The state of this daemon, for one screen."""
+        """Return a summary of the daemon's state."""
         return json_answer(daemon.status())
 
     @router.get("/v1/members", **answers(views.MembersView))
     async def members() -> Response:
-        """The coterie, this peer first."""
+        """List the members of the coterie, starting with this peer."""
         return json_answer(views.MembersView(daemon.members(), daemon.shared_invitations(), daemon.former_members()))
 
     @router.get("/v1/clock", **answers(views.ClockView))
     async def clock() -> Response:
-        """Heads, frontier and digest."""
+        """Return the heads, frontier and digest of the Merkle clock."""
         return json_answer(daemon.clock())
 
     @router.get("/v1/workflows", **answers(views.RunsView))
     async def runs(limit: Annotated[int, Query(ge=1, le=RUNS_MAX)] = 50) -> Response:
-        """The newest runs first."""
+        """List runs, newest first."""
         return json_answer(views.RunsView(daemon.runs(limit)))
 
     @router.get("/v1/workflows/{run}", **answers(views.RunView))
     async def run(run: str) -> Response:
-        """One run, by its id or a unique prefix."""
+        """Return a run by its ID or a unique ID prefix."""
         return json_answer(daemon.run(run))
 
     @router.get("/v1/workflows/{run}/steps", **answers(views.RunStepsView))
     async def steps(run: str, summaries: bool = False) -> Response:
-        """The outcomes of ended jobs' steps, with `summaries` also their markdown."""
+        """Return the step results of finished jobs. With `summaries`, include the Markdown step summaries."""
         return json_answer(views.RunStepsView(await daemon.steps(run, summaries)))
 
     @router.get("/v1/workflows/{run}/artifacts", **answers(views.ArtifactsView))
     async def artifacts(run: str) -> Response:
-        """The artifacts of a run so far."""
+        """List the artifacts that a run has produced so far."""
         return json_answer(views.ArtifactsView(daemon.artifacts(run)))
 
     @router.get("/v1/health", **answers(Health))
     async def health() -> Response:
-        """The daemon serves."""
+        """Check that the daemon is serving requests."""
         return json_answer(Health(daemon.isolation))
 
     @router.get("/metrics", response_class=PlainTextResponse)
     async def metrics() -> Response:
-        """Counters and gauges in Prometheus' text format."""
+        """Return counters and gauges in the Prometheus text format."""
         return Response(daemon.metrics(), media_type=CONTENT_TYPE_LATEST)
 
     use(status, members, clock, runs, run, steps, artifacts, health, metrics)
@@ -150,50 +152,50 @@ def _actions(daemon: Daemon, uploads: Uploads) -> APIRouter:
 
     @router.post(SOURCES_PATH, **answers(Source, 201))
     async def upload(request: Request) -> Response:
-        """Takes a source tree as a tar file, for one submission."""
+        """Upload a source tree as a tar file, for use in one submission."""
         async with aclosing(request.stream()) as chunks:
             name, size = await uploads.receive(chunks)
         return json_answer(Source(name, size), 201)
 
     @router.post("/v1/workflows", **answers(views.RunView, 201))
     async def submit(body: SubmitRequest) -> Response:
-        """Plans and submits a run; answers once it is durable."""
+        """Plan and submit a run. Responds once the submission is durable."""
         with uploads.taken(body.source) as source:
             return json_answer(await daemon.submit(body, source), 201)
 
     @router.post("/v1/workflows/{run}/rerun", **answers(views.RunView, 201))
     async def rerun(run: str, body: RerunRequest) -> Response:
-        """Submits a run again that has ended, as a new run, which this answers with."""
+        """Resubmit a finished run, and return the new run."""
         return json_answer(await daemon.rerun(run, body), 201)
 
     @router.post("/v1/workflows/{run}/cancel", **answers(views.RunView))
     async def cancel(run: str, body: bodies.CancelBody) -> Response:
-        """Asks that nothing more of the run be started, and what runs be stopped; one that has ended stays as it is."""
+        """Cancel a run: stop its running jobs and start no new ones. Has no effect on a finished run."""
         return json_answer(await daemon.cancel(run, body.reason))
 
     @router.post("/v1/workflows/{run}/approval", **answers(views.RunView))
     async def approve(run: str, body: bodies.ApprovalBody) -> Response:
-        """Lets jobs go on that wait for an approval by this peer, or fails them."""
+        """Approve or reject the jobs that are waiting for this peer's approval."""
         return json_answer(await daemon.approve(run, body.job, body.reject, body.comment))
 
     @router.post("/v1/workflows/{run}/keep", **answers(KeptRunView))
     async def keep(run: str, body: KeepBody) -> Response:
-        """Has all members keep what they have of a run for good, or no longer."""
+        """Pin or unpin a run. All members retain the data of a pinned run indefinitely."""
         return json_answer(await daemon.keep(run, body.keep))
 
     @router.post("/v1/invites", **answers(views.InviteView, 201))
     async def invite(body: bodies.InviteBody) -> Response:
-        """A token for newcomers."""
+        """Create an invitation token."""
         return json_answer(daemon.invite(body.roles, body.labels, body.uses, body.valid_s), 201)
 
     @router.post("/v1/store/verify", **answers(views.VerifyView))
     async def verify() -> Response:
-        """Checks every stored event again, rebuilds derived state and compares digests."""
+        """Verify every stored event, rebuild the derived state and compare the digests."""
         return json_answer(await daemon.verify())
 
     @router.post("/v1/stop", **answers(Stopping, 202))
     async def stop() -> Response:
-        """Begins a clean exit, once this answer is on its way."""
+        """Start a graceful shutdown after this response has been sent."""
         response = json_answer(Stopping(os.getpid()), 202)
         response.background = BackgroundTask(_stop, daemon)
         return response
@@ -212,7 +214,7 @@ def _streams(daemon: Daemon) -> APIRouter:
         responses={200: {"content": {EVENT_STREAM: {}}}},
     )
     async def events(run: str | None = None) -> StreamResponse:
-        """`run` events with coterie.run/1 and `coterie` events with coterie.status/1, as they happen."""
+        """Stream `run` events (coterie.run/1) and `coterie` events (coterie.status/1)."""
         return StreamResponse(lambda: event_stream(daemon, run), EVENT_STREAM, {"cache-control": "no-store"})
 
     @router.get(
@@ -228,9 +230,10 @@ def _streams(daemon: Daemon) -> APIRouter:
         offset: int = 0,
         follow: bool = False,
     ) -> StreamResponse:
-        """A job's output from byte `offset` on; with `follow` until it ends. Without `attempt` the one that counts.
+        """Stream a job's log from byte `offset`. With `follow`, keep streaming until the job finishes.
 
-        A negative `offset` means so many bytes at the end of what there is.
+        A negative `offset` counts from the current end of the log. `attempt` defaults to the attempt that determines
+        the job's result.
         """
         return StreamResponse(lambda: daemon.logs(run, job, attempt, offset, follow), "text/plain; charset=utf-8")
 
@@ -241,7 +244,7 @@ def _streams(daemon: Daemon) -> APIRouter:
         responses={200: {"content": {"application/zip": {}}}},
     )
     async def artifact(run: str, name: str) -> StreamResponse:
-        """An artifact as a zip file, from whichever peer has it."""
+        """Download an artifact as a zip file, fetching it from another peer if necessary."""
         return StreamResponse(lambda: daemon.artifact(run, name), "application/zip")
 
     use(events, logs, artifact)

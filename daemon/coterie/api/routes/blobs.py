@@ -1,4 +1,4 @@
-"""The routes of `coterie blob`: files in and out, by their CIDs."""
+"""The routes for `coterie blob`, which store and retrieve files by CID."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -20,7 +20,7 @@ BLOBS_PATH: Final = "/v1/blobs"
 
 @dataclass(frozen=True, slots=True)
 class BlobView:
-    """A file that is kept here."""
+    """A file that is stored on this machine."""
 
     cid: str
     size_bytes: int
@@ -29,24 +29,24 @@ class BlobView:
 
 @dataclass(frozen=True, slots=True)
 class RemoveBody:
-    """The file to remove."""
+    """The CID of the file to remove."""
 
     cid: Annotated[str, Field(max_length=256)]
 
 
 def blob_routes(blobs: SharedBlobs) -> APIRouter:
-    """The routes under /v1/blobs."""
+    """Create the routes under /v1/blobs."""
     router = APIRouter()
 
     @router.post(BLOBS_PATH, **answers(BlobView, 201))
     async def put(request: Request) -> Response:
-        """Keeps the bytes of the request as a blob, and names it."""
-        async with aclosing(request.stream()) as sent, aclosing(in_time(sent)) as chunks:
+        """Store the request body as a blob, and return its CID."""
+        async with aclosing(request.stream()) as request_stream, aclosing(in_time(request_stream)) as chunks:
             return json_answer(BlobView(*await blobs.add(chunks)), 201)
 
     @router.post(f"{BLOBS_PATH}/remove", **answers(BlobView))
     async def remove(body: RemoveBody) -> Response:
-        """Removes a file that was put here."""
+        """Remove a file that was added with `coterie blob put`."""
         return json_answer(BlobView(*await blobs.remove(body.cid)))
 
     @router.get(
@@ -56,7 +56,10 @@ def blob_routes(blobs: SharedBlobs) -> APIRouter:
         responses={200: {"content": {"application/octet-stream": {}}}},
     )
     async def get(cid: str, source: str | None = None) -> StreamResponse:
-        """A file, from here, a member or (`source`) an IPFS node; coterie-blob-bytes tells its size if known."""
+        """Download a file from this machine, from a member, or from the IPFS node `source`.
+
+        The coterie-blob-bytes header contains the size, if it is known.
+        """
 
         @asynccontextmanager
         async def download() -> AsyncGenerator[AsyncIterator[bytes]]:

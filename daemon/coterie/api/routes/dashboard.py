@@ -1,4 +1,4 @@
-"""The route of `coterie dashboard`."""
+"""The routes for `coterie dashboard`."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal, Protocol
@@ -13,7 +13,7 @@ from coterie.api.guard import Application
 
 @dataclass(frozen=True, slots=True)
 class DashboardView:
-    """The `address` of the page, and the one that opens it (`url`): for one browser, within `valid_s` seconds."""
+    """The dashboard's `address`, and a single-use sign-in `url` that is valid for `valid_s` seconds."""
 
     address: str
     url: str
@@ -23,14 +23,14 @@ class DashboardView:
 
 @dataclass(frozen=True, slots=True)
 class EnteredView:
-    """Has a browser opened the page by that address?"""
+    """Whether a browser has signed in with the given URL."""
 
     entered: bool
     schema: Literal["coterie.dashboard-entered/1"] = "coterie.dashboard-entered/1"
 
 
 class AddressBody(BaseModel):
-    """An address that opens the page."""
+    """A sign-in URL of the dashboard."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -38,34 +38,34 @@ class AddressBody(BaseModel):
 
 
 class Page(Protocol):
-    """The page that browsers show."""
+    """The web dashboard, as used by the API."""
 
     async def run(self, api: Application) -> None:
-        """Serves it, with `api` behind it, until cancelled."""
+        """Serve the dashboard until cancelled, forwarding its API requests to `api`."""
         ...
 
     async def open(self) -> DashboardView:
-        """An address that opens it. Raises UserError where it cannot be served."""
+        """Return a sign-in URL. Raise UserError if the dashboard cannot be served."""
         ...
 
     async def entered(self, url: str) -> bool:
-        """Waits a while for the browser that opens such an address; tells whether one did."""
+        """Wait briefly for a browser to sign in with `url`, and return whether one did."""
         ...
 
 
-def dashboard_routes(page: Page) -> APIRouter:
-    """The routes below /v1/dashboard."""
+def dashboard_routes(dashboard: Page) -> APIRouter:
+    """Create the routes under /v1/dashboard."""
     router = APIRouter()
 
     @router.post("/v1/dashboard", **answers(DashboardView, 201))
     async def open_() -> Response:
-        """Serves the page on loopback, if it is not served yet, and tells an address that opens it once."""
-        return json_answer(await page.open(), 201)
+        """Start serving the dashboard on the loopback interface if necessary, and return a single-use sign-in URL."""
+        return json_answer(await dashboard.open(), 201)
 
     @router.post("/v1/dashboard/entered", **answers(EnteredView))
     async def entered(body: AddressBody) -> Response:
-        """Answers once a browser has opened the page by that address, or after some seconds."""
-        return json_answer(EnteredView(await page.entered(body.url)))
+        """Wait until a browser has signed in with the URL, or for a few seconds at most."""
+        return json_answer(EnteredView(await dashboard.entered(body.url)))
 
     use(open_, entered)
     return router

@@ -1,6 +1,6 @@
-"""The routes of executions, each a thin translation between HTTP and `Executions`.
+"""The execution routes, which translate between HTTP and `Executions`.
 
-Answers are dataclasses of `coterie.engine.service.views`, turned into JSON as they are.
+Responses are serialized directly from the dataclasses in `coterie.engine.service.views`.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -34,7 +34,7 @@ from coterie_protocols.errors import NotFound, UserError
 
 EXECUTIONS_PATH = "/v1/executions"
 LARGE_BODY_BYTES = 256 * 1024
-"""A larger request body is parsed in a thread."""
+"""Request bodies above this size are parsed in a worker thread."""
 SUBMISSION = TypeAdapter(ExecutionSubmission)
 EXECUTIONS_MAX = 1000
 STEPS_MAX = 1000
@@ -47,7 +47,7 @@ Page = Annotated[int, Query(ge=1, le=STEPS_MAX)]
 
 
 def execution_routes(daemon: Daemon, executions: Executions, uploads: Uploads) -> APIRouter:
-    """The routes under /v1/executions, and those of /v1/workflows for plans."""
+    """Create the routes under /v1/executions, and the plan routes under /v1/workflows."""
     router = APIRouter()
     _lists(router, executions, uploads)
     _details(router, executions)
@@ -60,7 +60,7 @@ def execution_routes(daemon: Daemon, executions: Executions, uploads: Uploads) -
 def _lists(router: APIRouter, executions: Executions, uploads: Uploads) -> None:
     @router.post(EXECUTIONS_PATH, **answers(views.ExecutionView, 201), openapi_extra=_submission_body())
     async def submit(request: Request) -> Response:
-        """Submits an execution; it is durable and has begun when this answers."""
+        """Submit an execution. Responds once the execution is durable and has started."""
         body = await request.body()
         if len(body) > LARGE_BODY_BYTES:
             submission = await trio.to_thread.run_sync(_parse_submission, body)
@@ -71,38 +71,38 @@ def _lists(router: APIRouter, executions: Executions, uploads: Uploads) -> None:
 
     @router.get(EXECUTIONS_PATH, **answers(views.ExecutionsView))
     async def newest(limit: Limit = 50, workflow: str | None = None) -> Response:
-        """The newest executions first, of one workflow or of all."""
+        """List executions, newest first, optionally only those of one workflow."""
         return json_answer(executions.reading.views(limit, workflow))
 
     use(submit, newest)
 
 
 def _details(router: APIRouter, executions: Executions) -> None:
-    reading = executions.reading
+    queries = executions.reading
 
     @router.get("/v1/executions/{execution}", **answers(views.ExecutionView))
     async def one(execution: str) -> Response:
-        """One execution: by its id, a prefix of it, `@last`, `@last-failed`, or the newest of a workflow's id."""
-        return json_answer(reading.view(execution))
+        """Return an execution by ID, ID prefix, `@last`, `@last-failed`, or workflow ID (its latest execution)."""
+        return json_answer(queries.view(execution))
 
     @router.get("/v1/executions/{execution}/steps", **answers(views.StepsView))
     async def steps(execution: str, start: Start = 0, limit: Page = 100) -> Response:
-        """Its steps by position, a page."""
-        return json_answer(await reading.steps(execution, start, limit))
+        """Return one page of an execution's steps, ordered by position."""
+        return json_answer(await queries.steps(execution, start, limit))
 
     @router.get("/v1/executions/{execution}/steps/{step}/result", **answers(views.ResultView))
     async def result(execution: str, step: str) -> Response:
-        """The result of a completed step."""
-        return Response(await reading.result(execution, step), media_type="application/json")
+        """Return the result of a completed step."""
+        return Response(await queries.result(execution, step), media_type="application/json")
 
     @router.get("/v1/executions/{execution}/explain", **answers(views.ExplanationView))
     async def explain(execution: str, step: str | None = None) -> Response:
-        """Explains the state of a step; without one, of all that did not simply complete."""
-        return json_answer(reading.explain(execution, step))
+        """Explain the state of `step` or, if it is omitted, of all steps that did not complete normally."""
+        return json_answer(queries.explain(execution, step))
 
     @router.get("/v1/executions/{execution}/metrics", **answers(views.MetricsView))
     async def metrics(execution: str, start: Start = 0, limit: Page = 100) -> Response:
-        """The durations, waits, retries, parallel efficiency and critical path of an execution."""
+        """Return the durations, wait times, retries, parallel efficiency and critical path of an execution."""
         return json_answer(await executions.measuring.metrics(execution, start, limit))
 
     @router.get("/v1/executions/{execution}/timeline", **answers(views.TimelineView))
@@ -112,11 +112,11 @@ def _details(router: APIRouter, executions: Executions) -> None:
         start: Start = 0,
         columns: Annotated[int, Query(ge=20, le=COLUMNS_MAX)] = 80,
     ) -> Response:
-        """The times at which each attempt was ready, began and ended; as JSON, or as a picture."""
+        """Return the times at which each attempt became ready, started and finished, as JSON, text or SVG."""
         if format == "json":
             return json_answer(await executions.timelines.timeline(execution, start))
-        picture = await executions.timelines.picture(execution, format, columns)
-        return Response(picture, media_type=PICTURES[format])
+        diagram = await executions.timelines.picture(execution, format, columns)
+        return Response(diagram, media_type=PICTURES[format])
 
     use(one, steps, result, explain, metrics, timeline)
 
@@ -129,7 +129,7 @@ def _streams(router: APIRouter, executions: Executions) -> None:
         responses={200: {"content": {EVENT_STREAM: {}}}},
     )
     async def events(execution: str) -> StreamResponse:
-        """`execution` events with coterie.execution/1, and `step` events, until it has ended."""
+        """Stream `execution` events (coterie.execution/1) and `step` events until the execution finishes."""
         source = partial(execution_stream, executions, execution)
         return StreamResponse(source, EVENT_STREAM, {"cache-control": "no-store"})
 
@@ -146,7 +146,10 @@ def _streams(router: APIRouter, executions: Executions) -> None:
         offset: Start = 0,
         follow: bool = False,
     ) -> StreamResponse:
-        """The output of an attempt (by default the last one), from byte `offset` on; with `follow` until it ends."""
+        """Stream the log of an attempt (by default the last) from byte `offset`.
+
+        With `follow`, keep streaming until the attempt finishes.
+        """
 
         @asynccontextmanager
         async def source() -> AsyncGenerator[AsyncIterator[bytes]]:
@@ -159,69 +162,69 @@ def _streams(router: APIRouter, executions: Executions) -> None:
 
 
 def _commands(router: APIRouter, executions: Executions) -> None:
-    changed = answers(views.ExecutionView)
+    execution_response = answers(views.ExecutionView)
 
-    @router.post("/v1/executions/{execution}/cancel", **changed)
+    @router.post("/v1/executions/{execution}/cancel", **execution_response)
     async def cancel(execution: str, body: bodies.CancelBody) -> Response:
-        """Stops what runs and starts nothing more; answers once it has ended."""
+        """Stop the running steps and start no new ones. Responds once the execution has finished."""
         return json_answer(await executions.cancel(execution, body.reason))
 
-    @router.post("/v1/executions/{execution}/pause", **changed)
+    @router.post("/v1/executions/{execution}/pause", **execution_response)
     async def pause(execution: str, body: bodies.NoBody | None = None) -> Response:
-        """Starts nothing more until it is resumed; what runs goes on."""
+        """Start no new steps until the execution is resumed. Running steps continue."""
         return json_answer(await executions.pause(execution))
 
-    @router.post("/v1/executions/{execution}/resume", **changed)
+    @router.post("/v1/executions/{execution}/resume", **execution_response)
     async def resume(execution: str, body: bodies.NoBody | None = None) -> Response:
-        """Goes on with a paused execution."""
+        """Resume a paused execution."""
         return json_answer(await executions.resume(execution))
 
-    @router.post("/v1/executions/{execution}/retry", **changed)
+    @router.post("/v1/executions/{execution}/retry", **execution_response)
     async def retry(execution: str, body: bodies.RetryBody) -> Response:
-        """Tries failed and cancelled steps (or one) again, in the same execution."""
+        """Retry one step, or all failed and cancelled steps, within the same execution."""
         return json_answer(await executions.retry(execution, body.step))
 
     @router.post("/v1/executions/{execution}/rerun", **answers(views.ExecutionView, 201))
     async def rerun(execution: str, body: bodies.RerunBody) -> Response:
-        """Executes the same plan again, as a new execution, which this answers with."""
+        """Start a new execution of the same plan, and return it."""
         return json_answer(await executions.rerun(execution, body.failed, body.step), 201)
 
-    @router.post("/v1/executions/{execution}/skip", **changed)
+    @router.post("/v1/executions/{execution}/skip", **execution_response)
     async def skip(execution: str, body: bodies.SkipBody) -> Response:
-        """Has a step count as done without a result; one that runs is stopped."""
+        """Mark a step as finished without a result, stopping it if it is running."""
         return json_answer(await executions.skip(execution, body.step, body.reason))
 
-    @router.post("/v1/executions/{execution}/signal", **changed)
+    @router.post("/v1/executions/{execution}/signal", **execution_response)
     async def signal(execution: str, body: bodies.SignalBody) -> Response:
-        """Sends a signal, which a `wait` step takes, now or later."""
+        """Send a signal. It is retained until a `wait` step consumes it."""
         return json_answer(await executions.signal(execution, body.name, body.data))
 
-    @router.post("/v1/executions/{execution}/answer", **changed)
+    @router.post("/v1/executions/{execution}/answer", **execution_response)
     async def answer(execution: str, body: bodies.AnswerBody) -> Response:
-        """Answers an `input` step."""
+        """Provide the answer to an `input` step."""
         return json_answer(await executions.answer(execution, body.step, body.value))
 
     use(cancel, pause, resume, retry, rerun, skip, signal, answer)
 
 
 def _plans(router: APIRouter, daemon: Daemon, executions: Executions) -> None:
-    planning = executions.planning
+    plans = executions.planning
 
     @router.get("/v1/workflows/{workflow}/execution-plan", status_code=200, response_model=None)
     async def execution_plan(workflow: str) -> Response:
-        """The plan (coterie.execution-plan/1) of a workflow's newest execution, of an execution, or of a run."""
+        """Return the plan (coterie.execution-plan/1) of an execution, a run, or a workflow's latest execution."""
         try:
-            return json_answer(await planning.execution_plan(workflow))
+            return json_answer(await plans.execution_plan(workflow))
         except UserError as error:
             return json_answer(plan_of_run(_run(daemon, workflow, error)))
 
     @router.post("/v1/workflows/{workflow}/validate-dependencies", **answers(views.ValidationView))
     async def validate_dependencies(workflow: str, body: bodies.ValidateBody) -> Response:
-        """Is the workflow of the document sound, or the one that the path names? With every problem and cycle."""
+        """Validate the workflow in the body, or else the one named in the path. Reports all problems and cycles."""
         if body.document is not None:
             return json_answer(await validate(partial(spec_from_json, body.document)))
         try:
-            spec = await planning.spec(workflow)
+            spec = await plans.spec(workflow)
         except UserError as error:
             return json_answer(_sound(plan_of_run(_run(daemon, workflow, error))))
         return json_answer(await validate(partial(_same, spec)))
@@ -229,16 +232,16 @@ def _plans(router: APIRouter, daemon: Daemon, executions: Executions) -> None:
     use(execution_plan, validate_dependencies)
 
 
-def _run(daemon: Daemon, run: str, otherwise: UserError) -> RunView:
-    """The run of that id. Raises `otherwise` where there is none either."""
+def _run(daemon: Daemon, run: str, original_error: UserError) -> RunView:
+    """Return the run with the given ID. Raise `original_error` if there is no such run."""
     try:
         return daemon.run(run)
     except NotFound:
-        raise otherwise from None
+        raise original_error from None
 
 
 def plan_of_run(run: RunView) -> dict[str, Json]:
-    """The plan of a run of a GitHub Actions file, a step for each task."""
+    """Build the execution plan of a GitHub Actions run, with one step per task."""
     tasks: dict[str, list[str]] = {}
     for job in run.jobs:
         tasks.setdefault(job.job, []).append(job.id)
@@ -253,9 +256,9 @@ def plan_of_run(run: RunView) -> dict[str, Json]:
 
 
 def _sound(plan: Mapping[str, Json]) -> views.ValidationView:
-    """The plan of a run as one without problems: it was planned before the run began."""
-    listed: list[list[str]] = plan["batches"]
-    return views.ValidationView(True, (), (), tuple([tuple(batch) for batch in listed]), tuple(plan["critical_path"]))
+    """Return a successful validation result for a run's plan, which was validated when the run was submitted."""
+    batches: list[list[str]] = plan["batches"]
+    return views.ValidationView(True, (), (), tuple([tuple(batch) for batch in batches]), tuple(plan["critical_path"]))
 
 
 def _same(spec: WorkflowSpec) -> WorkflowSpec:
@@ -263,7 +266,7 @@ def _same(spec: WorkflowSpec) -> WorkflowSpec:
 
 
 def _parse_submission(body: bytes) -> ExecutionSubmission:
-    """Raises RequestRefused if the body is invalid."""
+    """Parse a submission. Raise RequestRejected if the body is invalid."""
     try:
         return SUBMISSION.validate_json(body)
     except ValidationError as error:
@@ -272,6 +275,6 @@ def _parse_submission(body: bytes) -> ExecutionSubmission:
 
 
 def _submission_body() -> dict[str, Any]:
-    """The OpenAPI description of a body that the route reads by itself."""
+    """Return the OpenAPI description of the submission body, which the route parses manually."""
     content = {"application/json": {"schema": SUBMISSION.json_schema()}}
     return {"requestBody": {"required": True, "content": content}}

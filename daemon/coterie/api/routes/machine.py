@@ -1,4 +1,4 @@
-"""The routes about this machine: how it fares, its disk, whose jobs ran on it, and who hears when workflows fail."""
+"""The routes for this machine: health checks, disk usage, the job audit log and notifications."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
@@ -18,12 +18,12 @@ JOBS_MAX: Final = 10_000
 
 
 def check_routes(checks: Checks) -> APIRouter:
-    """The one at /v1/checks."""
+    """Create the route /v1/checks."""
     router = APIRouter()
 
     @router.get("/v1/checks", **answers(ChecksView))
     async def look() -> Response:
-        """Tells what is well with this daemon and its coterie, what is not, and what helps."""
+        """Run health checks on the daemon and its coterie, and suggest a fix for each problem."""
         return json_answer(checks.look())
 
     use(look)
@@ -31,17 +31,17 @@ def check_routes(checks: Checks) -> APIRouter:
 
 
 def disk_routes(disk: Disk) -> APIRouter:
-    """The routes under /v1/disk."""
+    """Create the routes under /v1/disk."""
     router = APIRouter()
 
     @router.get("/v1/disk", **answers(DiskView))
     async def usage() -> Response:
-        """The use of this machine's disk, by kind of file and by workflow."""
+        """Return this machine's disk usage by kind of data and by workflow."""
         return json_answer(await disk.usage())
 
     @router.post("/v1/disk/free", **answers(FreedView))
     async def free(body: FreeBody) -> Response:
-        """Removes what is beyond the limits, and more until so much is free."""
+        """Delete the files that exceed the retention limits, then more files until `bytes` bytes have been freed."""
         return json_answer(await disk.free(body.bytes, body.try_only))
 
     use(usage, free)
@@ -50,42 +50,42 @@ def disk_routes(disk: Disk) -> APIRouter:
 
 @dataclass(frozen=True, slots=True)
 class ServedJobsView:
-    """The newest jobs first, of those that began after `kept_since`: what ran before is not known."""
+    """The jobs that ran on this machine, newest first. The audit log has no records from before `kept_since`."""
 
     kept_since: str
     jobs: tuple[ServedJob, ...]
     schema: Literal["coterie.served-jobs/1"] = "coterie.served-jobs/1"
 
 
-def policy_routes(served: ServedJobs) -> APIRouter:
-    """The one at /v1/policy/log."""
+def policy_routes(audit_log: ServedJobs) -> APIRouter:
+    """Create the route /v1/policy/log."""
     router = APIRouter()
 
     @router.get("/v1/policy/log", **answers(ServedJobsView))
     async def log(
         since: Annotated[str, Query(max_length=32)] = "", limit: Annotated[int, Query(ge=1, le=JOBS_MAX)] = JOBS_MAX
     ) -> Response:
-        """Tells whose jobs ran on this machine since an RFC 3339 time in UTC, and which secrets they had."""
-        jobs = await trio.to_thread.run_sync(served.newest, since, limit)
-        return json_answer(ServedJobsView(served.kept_since(), jobs))
+        """List the jobs that ran on this machine, with owners and secret names. `since` is an RFC 3339 UTC time."""
+        jobs = await trio.to_thread.run_sync(audit_log.newest, since, limit)
+        return json_answer(ServedJobsView(audit_log.kept_since(), jobs))
 
     use(log)
     return router
 
 
-def notify_routes(notifying: Notifying) -> APIRouter:
-    """The routes under /v1/notifications."""
+def notify_routes(notifier: Notifying) -> APIRouter:
+    """Create the routes under /v1/notifications."""
     router = APIRouter()
 
     @router.get("/v1/notifications", **answers(NotificationsView))
     async def notifications() -> Response:
-        """The targets of this machine, in short, who sends messages to them, and what is in the way."""
-        return json_answer(notifying.status())
+        """List this machine's notification targets (abbreviated), the member that sends to each, and any problems."""
+        return json_answer(notifier.status())
 
     @router.post("/v1/notifications/test", **answers(NotificationTestView))
     async def test() -> Response:
-        """Sends a message to each target now; answers once each has answered or failed."""
-        return json_answer(await notifying.test())
+        """Send a test message to every target. Responds once each delivery has succeeded or failed."""
+        return json_answer(await notifier.test())
 
     use(notifications, test)
     return router

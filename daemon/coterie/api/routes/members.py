@@ -1,4 +1,4 @@
-"""The routes that change who is a member, and with which roles."""
+"""The routes that change membership and roles."""
 
 from typing import Annotated
 
@@ -16,26 +16,29 @@ from coterie_protocols.clock.ops import Role
 
 
 class MemberBody(bodies.NoBody):
-    """A member, by its name or its id."""
+    """The name or ID of a member."""
 
     member: Short
 
 
 class RemovalBody(MemberBody):
-    """Names the member to remove. With `since`, an event or run, nothing counts that it did from there on."""
+    """The member to remove. If `since` (an event or run) is set, its events from that point on are invalidated."""
 
     since: Short = ""
     reason: bodies.Reason = ""
 
 
 class RolesBody(MemberBody):
-    """The roles that a member has from now on."""
+    """The complete new set of roles for a member."""
 
     roles: Annotated[tuple[Role, ...], Field(min_length=1, max_length=4)]
 
 
 class DrainBody(bodies.NoBody):
-    """The member that is to take nothing new (`on`), or to work again; "" is this machine."""
+    """The member to drain, or to resume if `on` is false. An empty `member` means this machine.
+
+    With `keep`, the drain persists across restarts.
+    """
 
     member: Short = ""
     on: bool = True
@@ -43,53 +46,53 @@ class DrainBody(bodies.NoBody):
 
 
 class LeaveBody(bodies.NoBody):
-    """The reason why this machine leaves."""
+    """The reason why this machine is leaving the coterie."""
 
     reason: bodies.Reason = ""
 
 
 def member_routes(membership: Membership) -> APIRouter:
-    """The routes under /v1/members/."""
+    """Create the routes under /v1/members/."""
     router = APIRouter()
 
     @router.post("/v1/members/remove", **answers(views.RemovalView))
     async def remove(body: RemovalBody) -> Response:
-        """Removes a member, and tells which secrets it could read."""
+        """Remove a member, and list the secrets that it had access to."""
         return json_answer(await membership.remove(body.member, body.since, body.reason))
 
     @router.post("/v1/members/replace", **answers(views.ReplacementView))
     async def replace(body: RemovalBody) -> Response:
-        """Removes a member, and invites another machine to its place."""
+        """Remove a member, and create an invitation for a replacement machine."""
         return json_answer(await membership.replace(body.member, body.since, body.reason))
 
     @router.post("/v1/members/roles", **answers(views.RolesView))
     async def set_roles(body: RolesBody) -> Response:
-        """Gives a member these roles and no others."""
+        """Replace the roles of a member."""
         return json_answer(await membership.set_roles(body.member, body.roles))
 
     @router.post("/v1/members/heir", **answers(views.HeirView))
     async def name_heir(body: MemberBody) -> Response:
-        """Names the admin that comes right behind this one."""
+        """Make an admin this machine's successor, ranked directly after it."""
         return json_answer(await membership.name_heir(body.member))
 
     @router.post("/v1/members/drain", **answers(views.DrainView))
     async def drain(body: DrainBody) -> Response:
-        """Has a machine finish what it runs and take nothing new; with `keep` also after a restart."""
+        """Drain a machine: it finishes its tasks and claims no new ones. With `keep`, this survives restarts."""
         return json_answer(await membership.drain(body.member, body.on, body.keep))
 
     @router.get("/v1/members/drain", **answers(views.DrainView))
     async def held_by(member: Short = "") -> Response:
-        """Lists what a machine still runs."""
+        """List the tasks that a machine is still running."""
         return json_answer(membership.held_by(member))
 
     @router.post("/v1/members/recovery", **answers(views.RecoveryView))
     async def make_recovery_key(body: bodies.NoBody) -> Response:
-        """Makes an invitation for the day when all admins are lost."""
+        """Create a recovery key, an invitation that restores admin access if all admins are lost."""
         return json_answer(await membership.make_recovery_key())
 
     @router.post("/v1/members/leave", **answers(views.LeavingView))
     async def leave(body: LeaveBody) -> Response:
-        """Ends this machine's own membership. From then on the daemon answers nothing else."""
+        """Remove this machine from the coterie. The daemon then rejects further requests."""
         response = json_answer(await membership.leave(body.reason))
         response.background = BackgroundTask(membership.go)
         return response

@@ -1,4 +1,4 @@
-"""The routes of `coterie network status` and `coterie bootstrap`: how peers find and reach each other."""
+"""The routes for `coterie network status` and `coterie bootstrap`: peer discovery and reachability."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -16,16 +16,16 @@ from coterie.system.wall_clock import rfc3339
 
 
 class Reporting(Protocol):
-    """A network that tells how it is."""
+    """A network that reports its state."""
 
     def report(self) -> NetworkReport:
-        """All its parts, now."""
+        """Return the current state of all network components."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkView:
-    """The conclusion, the findings, and how many members there are beside this peer."""
+    """The overall `verdict` on connectivity, the detailed `report`, and the number of other members (`others`)."""
 
     verdict: Verdict
     report: NetworkReport
@@ -33,14 +33,14 @@ class NetworkView:
     schema: Literal["coterie.network/1"] = "coterie.network/1"
 
 
-def network_routes(daemon: Daemon, reporting: Reporting) -> APIRouter:
-    """The one at /v1/network."""
+def network_routes(daemon: Daemon, reporter: Reporting) -> APIRouter:
+    """Create the route /v1/network."""
     router = APIRouter()
 
     @router.get("/v1/network", **answers(NetworkView))
     async def network() -> Response:
-        """Tells whether others can reach this peer, how, through whom, and what to do if they cannot."""
-        report, others = reporting.report(), len(daemon.members()) - 1
+        """Report whether and how other peers can reach this one, and suggest fixes if they cannot."""
+        report, others = reporter.report(), len(daemon.members()) - 1
         return json_answer(NetworkView(judge(report, others), report, others))
 
     use(network)
@@ -48,20 +48,20 @@ def network_routes(daemon: Daemon, reporting: Reporting) -> APIRouter:
 
 
 class Searching(Protocol):
-    """The part of a network that looks for peers."""
+    """The network component that discovers peers."""
 
     def tries(self) -> Sequence[Try]:
-        """The latest attempts, oldest first."""
+        """Return the recent discovery attempts, oldest first."""
         ...
 
     async def look_for_peers(self) -> Sequence[Try]:
-        """Tries every way to find those that are missing, and returns what was tried."""
+        """Search for missing peers with every discovery method, and return the attempts."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class TryView:
-    """One address that was dialled, or a method that had none. `at` is RFC 3339."""
+    """A discovery attempt: one dialed address, or a method that found no address. `at` is an RFC 3339 time."""
 
     at: str
     method: str
@@ -74,42 +74,42 @@ class TryView:
 
 @dataclass(frozen=True, slots=True)
 class TriesView:
-    """Oldest first."""
+    """Discovery attempts, oldest first."""
 
     tries: tuple[TryView, ...]
     schema: Literal["coterie.bootstrap/1"] = "coterie.bootstrap/1"
 
 
-def bootstrap_routes(searching: Searching) -> APIRouter:
-    """The routes at /v1/bootstrap."""
+def bootstrap_routes(discovery: Searching) -> APIRouter:
+    """Create the routes at /v1/bootstrap."""
     router = APIRouter()
 
     @router.get("/v1/bootstrap", **answers(TriesView))
     async def history() -> Response:
-        """The latest attempts to find peers."""
-        return json_answer(_view(searching.tries()))
+        """List the recent attempts to discover peers."""
+        return json_answer(_view(discovery.tries()))
 
     @router.post("/v1/bootstrap", **answers(TriesView))
     async def run() -> Response:
-        """Looks for peers that are missing, half a minute at most, and tells what was tried."""
-        return json_answer(_view(await searching.look_for_peers()))
+        """Search for missing peers for up to 30 seconds, and return the attempts."""
+        return json_answer(_view(await discovery.look_for_peers()))
 
     use(history, run)
     return router
 
 
-def _view(tries: Iterable[Try]) -> TriesView:
+def _view(attempts: Iterable[Try]) -> TriesView:
     return TriesView(
         tuple(
             TryView(
-                at=rfc3339(each.at_ms),
-                method=each.method,
-                peer=each.peer or None,
-                address=each.address or None,
-                outcome=each.outcome,
-                reason=each.reason,
-                duration_s=round(each.duration_s, 3),
+                at=rfc3339(attempt.at_ms),
+                method=attempt.method,
+                peer=attempt.peer or None,
+                address=attempt.address or None,
+                outcome=attempt.outcome,
+                reason=attempt.reason,
+                duration_s=round(attempt.duration_s, 3),
             )
-            for each in tries
+            for attempt in attempts
         )
     )

@@ -1,4 +1,4 @@
-"""The routes that answer what people ask first, and the stream that tells them when to ask again."""
+"""The overview routes (current activity, run lists and log pages), and the change feed that triggers refreshes."""
 
 from typing import Annotated, Final, Literal
 
@@ -23,7 +23,6 @@ Status = Literal["", "queued", "running", "success", "failure", "cancelled"]
 
 
 def overview_routes(overview: Overviews, daemon: Daemon, executions: Executions | None) -> APIRouter:
-    """All of them."""
     router = APIRouter()
     _lists(router, overview)
     _logs(router, overview)
@@ -35,7 +34,7 @@ def overview_routes(overview: Overviews, daemon: Daemon, executions: Executions 
         responses={200: {"content": {EVENT_STREAM: {}}}},
     )
     async def changes() -> StreamResponse:
-        """`changes` events: which runs and executions changed, and whether anything else of the coterie did."""
+        """Stream `changes` events, which list the changed runs and executions and flag other changes in the coterie."""
         return StreamResponse(lambda: feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
 
     use(changes)
@@ -45,7 +44,7 @@ def overview_routes(overview: Overviews, daemon: Daemon, executions: Executions 
 def _lists(router: APIRouter, overview: Overviews) -> None:
     @router.get("/v1/now", **answers(views.NowView))
     async def now() -> Response:
-        """Tells what runs where, what failed and on which line, what waits and why."""
+        """Return the running jobs and their machines, recent failures, and waiting jobs with their reasons."""
         return json_answer(await overview.now())
 
     @router.get("/v1/runs", **answers(views.RunRowsView))
@@ -58,17 +57,17 @@ def _lists(router: APIRouter, overview: Overviews) -> None:
         before: Wish = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
     ) -> Response:
-        """The newest runs first, one line each; `before` is the `next` of the list that came before."""
+        """List run summaries, newest first. To get the next page, pass the response's `next` as `before`."""
         return json_answer(await overview.rows(RunFilter(status, workflow, branch, tag, text), before, limit))
 
     @router.get("/v1/runs/{run}", **answers(views.RunRow))
     async def row(run: str) -> Response:
-        """One of them, by its id or a unique prefix."""
+        """Return the summary of a run by its ID or a unique ID prefix."""
         return json_answer(await overview.row(run))
 
     @router.get("/v1/workflows/{run}/explain", **answers(views.ExplainView))
     async def explain(run: str) -> Response:
-        """Explains why the jobs of a run wait, and what stands in the way on each machine."""
+        """Explain why the jobs of a run are waiting, and what prevents each machine from running them."""
         return json_answer(overview.explain(run))
 
     use(now, rows, row, explain)
@@ -83,7 +82,7 @@ def _logs(router: APIRouter, overview: Overviews) -> None:
         first: Annotated[int, Query(alias="from")] = 1,
         count: Annotated[int, Query(ge=0, le=LINES_MAX)] = 1000,
     ) -> Response:
-        """A part of a job's output by the numbers of its lines; a negative `from` counts from the end."""
+        """Return a range of lines from a job's log. A negative `from` counts from the end."""
         return json_answer(await overview.logs.lines(run, job, attempt, first, count))
 
     @router.get("/v1/workflows/{run}/search/{job:path}", **answers(views.LogMatchesView))
@@ -94,7 +93,7 @@ def _logs(router: APIRouter, overview: Overviews) -> None:
         attempt: Attempt = None,
         after: Annotated[int, Query(ge=0)] = 0,
     ) -> Response:
-        """The lines of a job's output that contain a text, in upper or lower case."""
+        """Return the numbers of the lines in a job's log that contain `text`, ignoring case."""
         return json_answer(await overview.logs.search(run, job, attempt, text, after))
 
     use(lines, search)

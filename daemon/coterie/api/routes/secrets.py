@@ -1,4 +1,4 @@
-"""The routes for secrets, variables and the rules of environments."""
+"""The routes for secrets, variables and environment protection rules."""
 
 from typing import Literal
 
@@ -12,19 +12,19 @@ from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView,
 
 
 def value_routes(daemon: Daemon, kind: Literal["secrets", "variables"]) -> APIRouter:
-    """List, set and remove one kind of value. What a secret holds goes in and never comes out."""
+    """Create the routes that list, set and remove secrets or variables. Secret values are write-only."""
     router = APIRouter(prefix=f"/v1/{kind}", tags=[kind])
 
     async def list_() -> Response:
-        """The secrets and variables that are kept here, by environment and name."""
+        """List the secrets or variables that are stored on this machine, by environment and name."""
         return json_answer(ValuesView(daemon.kept(kind).list()))
 
     async def set_(name: str, body: ValueBody) -> Response:
-        """Adds or replaces one; answers once it is durable."""
+        """Add or replace a secret or variable. Responds once the change is durable."""
         return json_answer(daemon.kept(kind).set(name, body.environment, body.value, body.repository))
 
     async def remove(name: str, environment: str = "", repository: str = "") -> Response:
-        """Forgets one, and tells what is left."""
+        """Delete a secret or variable, and list the remaining ones."""
         daemon.kept(kind).remove(name, environment, repository)
         return json_answer(ValuesView(daemon.kept(kind).list()))
 
@@ -35,23 +35,23 @@ def value_routes(daemon: Daemon, kind: Literal["secrets", "variables"]) -> APIRo
 
 
 def environment_routes(daemon: Daemon) -> APIRouter:
-    """List, set and remove the rules of environments, at /v1/environments."""
+    """Create the routes under /v1/environments."""
     router = APIRouter()
 
     @router.get("/v1/environments", **answers(EnvironmentsView))
     async def environments() -> Response:
-        """The environments that have rules here."""
+        """List the environments that have protection rules on this machine."""
         return json_answer(EnvironmentsView(daemon.environments.list()))
 
     @router.put("/v1/environments/{name}", **answers(EnvironmentView))
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
-        """Replaces the rules of one; answers once that is durable."""
-        wanted = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers)
-        return json_answer(daemon.environments.set(wanted))
+        """Replace the rules of an environment. Responds once the change is durable."""
+        environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers)
+        return json_answer(daemon.environments.set(environment))
 
     @router.delete("/v1/environments/{name}", **answers(EnvironmentsView))
     async def remove_environment(name: str, repository: str = "") -> Response:
-        """Forgets the rules of one, and tells what is left."""
+        """Delete the rules of an environment, and list the remaining environments."""
         daemon.environments.remove(name, repository)
         return json_answer(EnvironmentsView(daemon.environments.list()))
 

@@ -1,4 +1,4 @@
-"""The routes of tasks for workers."""
+"""The routes for worker tasks."""
 
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -17,11 +17,11 @@ from coterie.cluster.tasks import views
 from coterie.cluster.tasks.tasks import Tasks
 
 LOOK_S_MAX: Final = 20.0
-"""The wait of one request for the end of a task; a client that wants more asks again."""
+"""The maximum time that one request waits for a task to finish. To wait longer, a client repeats the request."""
 
 
 def task_routes(tasks: Tasks) -> APIRouter:
-    """The routes under /v1/tasks."""
+    """Create the routes under /v1/tasks."""
     router = APIRouter()
     _for_submitters(router, tasks)
     _for_workers(router, tasks)
@@ -31,22 +31,22 @@ def task_routes(tasks: Tasks) -> APIRouter:
 def _for_submitters(router: APIRouter, tasks: Tasks) -> None:
     @router.post("/v1/tasks", **answers(views.TaskView, 201))
     async def submit(body: views.TaskRequest) -> Response:
-        """Submits a task for workers; answers once it is durable."""
+        """Submit a task for workers. Responds once the task is durable."""
         return json_answer(await tasks.submit(body), 201)
 
     @router.get("/v1/tasks", **answers(views.TasksView))
     async def newest(limit: Annotated[int, Query(ge=1, le=views.TASKS_SHOWN_MAX)] = 50) -> Response:
-        """The newest tasks first, without what goes in and comes out."""
+        """List tasks, newest first, without their input and output."""
         return json_answer(views.TasksView(tasks.newest(limit)))
 
     @router.get("/v1/tasks/{task}", **answers(views.TaskView))
     async def show(task: str, wait_s: Annotated[float, Query(ge=0.0, le=LOOK_S_MAX)] = 0.0) -> Response:
-        """One task, by its id, a unique prefix or its key; waits for its end up to `wait_s`."""
+        """Return a task by ID, unique ID prefix or key, waiting up to `wait_s` seconds for it to finish."""
         return json_answer(await tasks.show(task, wait_s))
 
     @router.post("/v1/tasks/{task}/cancel", **answers(views.TaskView))
     async def cancel(task: str, body: bodies.CancelBody) -> Response:
-        """Ends a task; one that has ended stays as it is."""
+        """Cancel a task. Has no effect on a finished task."""
         return json_answer(await tasks.cancel(task, body.reason))
 
     use(submit, newest, show, cancel)
@@ -55,30 +55,30 @@ def _for_submitters(router: APIRouter, tasks: Tasks) -> None:
 def _for_workers(router: APIRouter, tasks: Tasks) -> None:
     @router.post("/v1/tasks/next", **answers(views.NextTaskView))
     async def take(body: views.NextRequest) -> Response:
-        """The next task for the worker that asks; null if there is none within `wait_s`."""
-        client = PEER_PID.get(os.getpid())
+        """Claim the next task for the calling worker. `task` is null if none is available within `wait_s` seconds."""
+        client_pid = PEER_PID.get(os.getpid())
 
         @asynccontextmanager
-        async def taken() -> AsyncGenerator[AsyncIterator[bytes]]:
-            async with tasks.next(body, client) as task:
+        async def claim_task() -> AsyncGenerator[AsyncIterator[bytes]]:
+            async with tasks.next(body, client_pid) as task:
                 yield _one(to_json(views.NextTaskView(task)))
 
-        return StreamResponse(taken, "application/json")
+        return StreamResponse(claim_task, "application/json")
 
     @router.post("/v1/tasks/{task}/heartbeat", **answers(views.TaskView))
     async def heartbeat(task: str, body: bodies.NoBody) -> Response:
-        """The worker is at work; refused where the task is no longer its own."""
+        """Report that the worker is still working on the task. Rejected if the worker no longer holds the task."""
         del body
         return json_answer(tasks.heartbeat(task))
 
     @router.post("/v1/tasks/{task}/complete", **answers(views.TaskView))
     async def complete(task: str, body: bodies.CompleteBody) -> Response:
-        """The worker has done the task; answers once the result is durable."""
+        """Report that the task succeeded. Responds once the result is durable."""
         return json_answer(await tasks.complete(task, body.output))
 
     @router.post("/v1/tasks/{task}/fail", **answers(views.TaskView))
     async def fail(task: str, body: bodies.FailBody) -> Response:
-        """The worker could not do the task; with `retry` another one may try."""
+        """Report that the task failed. With `retry`, another worker may attempt it."""
         return json_answer(await tasks.fail(task, body.reason, body.retry))
 
     use(take, heartbeat, complete, fail)

@@ -1,4 +1,4 @@
-"""The routes of registered workflows, triggers and watched repositories."""
+"""The routes for registered workflows, triggers and watched repositories."""
 
 from fastapi import APIRouter
 from starlette.responses import Response
@@ -12,7 +12,7 @@ from coterie.cluster.triggers.polling_views import Discovering, DiscoveryView
 
 
 def trigger_routes(triggers: views.Triggers, uploads: Uploads) -> APIRouter:
-    """The routes under /v1/registrations, /v1/triggers, /v1/repositories and /v1/github."""
+    """Create the routes under /v1/registrations, /v1/triggers, /v1/repositories and /v1/github."""
     router = APIRouter()
     _registrations(router, triggers.registering, uploads)
     _repositories(router, triggers.watching)
@@ -21,61 +21,61 @@ def trigger_routes(triggers: views.Triggers, uploads: Uploads) -> APIRouter:
     return router
 
 
-def _registrations(router: APIRouter, registering: views.Registering, uploads: Uploads) -> None:
+def _registrations(router: APIRouter, registry: views.Registering, uploads: Uploads) -> None:
     @router.get("/v1/registrations", **answers(views.RegistrationsView))
     async def registrations() -> Response:
-        """The workflows that start by themselves."""
-        return json_answer(views.RegistrationsView(registering.registered()))
+        """List the registered workflows, which start automatically."""
+        return json_answer(views.RegistrationsView(registry.registered()))
 
     @router.get("/v1/registrations/inputs", **answers(views.InputsView))
     async def inputs(name: str) -> Response:
-        """The inputs that a registered workflow takes when somebody starts it by hand."""
-        return json_answer(await registering.inputs(name))
+        """List the inputs that a registered workflow accepts when it is started manually."""
+        return json_answer(await registry.inputs(name))
 
     @router.post("/v1/registrations", **answers(views.RegistrationView, 201))
     async def register(body: RegisterRequest) -> Response:
-        """Registers a workflow, in the place of an earlier one of that name; answers once it is durable."""
+        """Register a workflow, replacing any with the same name. Responds once the registration is durable."""
         with uploads.taken(body.submit.source) as source:
-            return json_answer(await registering.register(body, source), 201)
+            return json_answer(await registry.register(body, source), 201)
 
     @router.post("/v1/registrations/remove", **answers(views.RegistrationsView))
     async def unregister(body: bodies.UnregisterBody) -> Response:
-        """Takes a registered workflow off, and tells what is left."""
-        await registering.unregister(body.name)
-        return json_answer(views.RegistrationsView(registering.registered()))
+        """Unregister a workflow, and list the remaining registrations."""
+        await registry.unregister(body.name)
+        return json_answer(views.RegistrationsView(registry.registered()))
 
     @router.post("/v1/triggers", **answers(views.OutcomesView, 201))
     async def trigger(body: TriggerRequest) -> Response:
-        """Starts every registered workflow, or one, if it listens to an event and lets it through."""
-        return json_answer(views.OutcomesView(await registering.trigger(body)), 201)
+        """Send an event to one or all registered workflows, and start those whose triggers and filters match."""
+        return json_answer(views.OutcomesView(await registry.trigger(body)), 201)
 
     use(registrations, inputs, register, unregister, trigger)
 
 
-def _repositories(router: APIRouter, watching: views.Watching) -> None:
+def _repositories(router: APIRouter, watcher: views.Watching) -> None:
     @router.get("/v1/repositories", **answers(views.RepositoriesView))
     async def repositories() -> Response:
-        """The git directories that this daemon watches."""
-        return json_answer(views.RepositoriesView(watching.watched()))
+        """List the git repositories that this daemon watches."""
+        return json_answer(views.RepositoriesView(watcher.watched()))
 
     @router.post("/v1/repositories", **answers(views.RepositoryView, 201))
     async def watch(body: bodies.WatchBody) -> Response:
-        """Watches a git directory from now on."""
-        return json_answer(await watching.watch(body.directory, body.name, body.branches), 201)
+        """Start watching a git repository."""
+        return json_answer(await watcher.watch(body.directory, body.name, body.branches), 201)
 
     @router.post("/v1/repositories/remove", **answers(views.RepositoriesView))
     async def unwatch(body: bodies.UnwatchBody) -> Response:
-        """Watches it no longer, and tells what is left."""
-        await watching.unwatch(body.directory)
-        return json_answer(views.RepositoriesView(watching.watched()))
+        """Stop watching a git repository, and list the remaining ones."""
+        await watcher.unwatch(body.directory)
+        return json_answer(views.RepositoriesView(watcher.watched()))
 
     use(repositories, watch, unwatch)
 
 
-def _discovery(router: APIRouter, discovering: Discovering) -> None:
+def _discovery(router: APIRouter, forge_status: Discovering) -> None:
     @router.get("/v1/github", **answers(DiscoveryView))
     async def github() -> Response:
-        """Tells who looks after repositories on GitHub, Gitea and Forgejo, when next, and what is in the way."""
-        return json_answer(discovering.status())
+        """Report which members poll GitHub, Gitea and Forgejo repositories, the next poll times, and any problems."""
+        return json_answer(forge_status.status())
 
     use(github)
