@@ -1,4 +1,4 @@
-"""Does what users ask of a daemon: submits, shows and repeats runs, keeps secrets, starts workflows by events.
+"""The daemon's user-facing operations: submitting, querying and rerunning runs, storing secrets, and triggers.
 
-It knows nothing of HTTP or commands, and changes the clock through `coterie.peer` alone.
+This package is independent of HTTP and the CLI. It modifies the clock only through `coterie.peer`.
 """

@@ -1,4 +1,4 @@
-"""Keeps whose jobs ran on this machine, when, and which secrets they had. The clock does not know the latter."""
+"""An audit log of the jobs that ran on this machine, including their secrets' names, which the clock omits."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 FILE: Final = "served-jobs.jsonl"
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""Some 10,000 jobs. Beyond it the older half is forgotten."""
+"""The maximum file size, enough for about 10,000 jobs. Above it, the older half of the records is deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServedJob:
-    """A job whose steps began here, at an RFC 3339 time in UTC. `secrets` are the names of those that it could read.
+    """A job that started on this machine. `at` is an RFC 3339 UTC time; `secrets` names the secrets it could read.
 
-    `owners` are the submitter and, where a workflow started by itself, who registered that. Workflow, event, repository
-    and ref are by their word.
+    `owners` are the submitter and, for an automatically started workflow, the member that registered it. `workflow`,
+    `event`, `repository` and `ref` are reported by the owners and are not verified.
     """
 
     at: str
@@ -41,37 +41,37 @@ class ServedJob:
 
 
 class ServedJobs:
-    """A file with one job a line. Its first line says from when on none is missing."""
+    """A JSON Lines file with one job per line. The first line holds the time since which the log is complete."""
 
     def __init__(self, file: Path, wall_ms: Callable[[], int]) -> None:
-        """Begins the file if there is none. Raises DiskFailed."""
+        """Create the file if it does not exist. May raise DiskFailed."""
         self._file = file
         self._wall_ms = wall_ms
         with disk_errors(file):
             if not file.exists():
                 self._write(rfc3339(wall_ms()), b"")
             elif not file.read_bytes().endswith(b"\n"):
-                self._append(b"\n")  # a power cut tore the last line
+                self._append(b"\n")  # Terminate a line that was truncated by a power failure.
 
     @classmethod
     def below(cls, data_dir: Path, wall_ms: Callable[[], int]) -> Self:
-        """The jobs that a daemon has served, in its data directory."""
+        """Open the audit log in a daemon's data directory."""
         return cls(data_dir / FILE, wall_ms)
 
     def begin(self, work: "JobWork") -> None:
-        """Notes a job before its first step. Raises DiskFailed: then it must not run."""
-        setting, git = work.setting, work.setting.submission.git
+        """Record a job before its first step. If this raises DiskFailed, the job must not run."""
+        context, git = work.setting, work.setting.submission.git
         job = ServedJob(
             at=rfc3339(self._wall_ms()),
-            run=setting.task.run,
-            job=setting.task.task,
-            attempt=setting.task.attempt,
-            owners=setting.task.owners,
-            workflow=setting.submission.plan.name,
-            event=setting.submission.event,
+            run=context.task.run,
+            job=context.task.task,
+            attempt=context.task.attempt,
+            owners=context.task.owners,
+            workflow=context.submission.plan.name,
+            event=context.submission.event,
             repository=git.get(ORIGIN) or git.get("repository", ""),
             ref=git.get("ref", ""),
-            secrets=tuple(sorted(name for name, value in setting.secrets.items() if value)),
+            secrets=tuple(sorted(name for name, value in context.secrets.items() if value)),
         )
         with disk_errors(self._file):
             self._append(json.dumps(asdict(job)).encode() + b"\n")
@@ -79,21 +79,21 @@ class ServedJobs:
                 self._forget_half()
 
     def newest(self, since: str, count_max: int) -> tuple[ServedJob, ...]:
-        """The newest jobs that began at the time `since` or later, the last one first."""
+        """Return up to `count_max` jobs that started at or after `since`, newest first."""
         with disk_errors(self._file):
             jobs = [job for job in self._jobs() if job.at >= since]
         return tuple(islice(reversed(jobs), count_max))
 
     def kept_since(self) -> str:
-        """The time from which on no job is missing."""
+        """Return the time since which the log is complete."""
         with disk_errors(self._file), self._file.open("rb") as file:
             return str(json.loads(file.readline())["kept_since"])
 
     def _jobs(self) -> Iterator[ServedJob]:
         for line in self._file.read_bytes().splitlines()[1:]:
-            with suppress(ValueError, TypeError, KeyError):  # a torn line
-                told = json.loads(line)
-                yield ServedJob(**{**told, "owners": tuple(told["owners"]), "secrets": tuple(told["secrets"])})
+            with suppress(ValueError, TypeError, KeyError):  # Skip truncated lines.
+                record = json.loads(line)
+                yield ServedJob(**{**record, "owners": tuple(record["owners"]), "secrets": tuple(record["secrets"])})
 
     def _append(self, data: bytes) -> None:
         with self._file.open("ab") as file:
@@ -101,8 +101,8 @@ class ServedJobs:
 
     def _forget_half(self) -> None:
         data = self._file.read_bytes()
-        kept = data[data.index(b"\n", len(data) // 2) + 1 :]
-        self._write(json.loads(kept[: kept.index(b"\n")])["at"], kept)
+        newer_half = data[data.index(b"\n", len(data) // 2) + 1 :]
+        self._write(json.loads(newer_half[: newer_half.index(b"\n")])["at"], newer_half)
 
     def _write(self, since: str, lines: bytes) -> None:
         write_file_durably(self._file, json.dumps({"kept_since": since}).encode() + b"\n" + lines)

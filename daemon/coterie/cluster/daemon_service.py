@@ -1,4 +1,4 @@
-"""The daemon as the control socket sees it: finds things by prefix, plans what is submitted, streams logs."""
+"""The implementation of the `Daemon` protocol: resolves ID prefixes, submits runs and streams logs."""
 
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
@@ -64,7 +64,9 @@ INVITE_VALID_S_MAX: Final = 366 * 24 * 3600.0
 
 @dataclass(slots=True)
 class Service:
-    """Implements `interface.Daemon` over the parts that `app` put together."""
+    """Implements `interface.Daemon` with the components that `coterie.app` assembles. The protocol documents the
+    methods.
+    """
 
     key: SigningKey
     name: str
@@ -81,20 +83,22 @@ class Service:
     started_at: float
     count_network: Callable[[], NetworkCounters] | None = None
     find_peer: Callable[[PeerId], KnownPeer | None] = lambda _: None
-    """Looks a peer up in the peer book."""
+    """Looks up a peer in the address book."""
     isolation: IsolationView | None = None
     found_bytes: Callable[[], int] = lambda: 0
-    """The size of what an earlier version left here, and stays until the owner decides."""
+    """Returns the size of the data left by an earlier release, which is retained until the owner opts in to
+    retention.
+    """
     page_address: Callable[[], str] = lambda: ""
 
     @property
     def _replica(self) -> Replica:
         return self.peer.replica
 
-    # -- what is --------------------------------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------------------------
 
     def status(self) -> StatusView:
-        """The state of this daemon."""
+        """Return a summary of the daemon's state."""
         replica = self._replica
         statuses = [replica.runs.status(run) for run in replica.runs.workflow_runs]
         return StatusView(
@@ -138,61 +142,64 @@ class Service:
         )
 
     def _tasks(self) -> Mapping[str, int]:
-        """The number of tasks for workers by their status."""
+        """Return the number of worker tasks by status."""
         runs = self._replica.runs
-        found = [task_status(run, runs) for run in runs.all if is_task(run)]
-        return {status: found.count(status) for status in get_args(TaskStatus)}
+        statuses = [task_status(run, runs) for run in runs.all if is_task(run)]
+        return {status: statuses.count(status) for status in get_args(TaskStatus)}
 
     def members(self) -> tuple[MemberView, ...]:
-        """The coterie, self first."""
+        """Return the members, starting with this peer."""
         replica, connected, now = self._replica, self.network.connected(), trio.current_time()
         peers = sorted(replica.members, key=lambda peer: (peer != replica.me, peer))
         free = replica.capacity.free_slots()
         views = [member_view(replica, peer, now, connected, self.name, free.get(peer, 0)) for peer in peers]
         return tuple(
-            with_peer_book(view, known) if (known := self.find_peer(PeerId(view.peer))) else view for view in views
+            with_peer_book(view, known_peer) if (known_peer := self.find_peer(PeerId(view.peer))) else view
+            for view in views
         )
 
     def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
-        """The invitations that let in more machines than they were meant for."""
+        """Return the invitations that admitted more machines than they allow."""
         groups = self._replica.coterie.overused_invitations()
-        return tuple(SharedInvitationView(each[0].uses, tuple(sorted(one.peer for one in each))) for each in groups)
+        return tuple(
+            SharedInvitationView(group[0].uses, tuple(sorted(member.peer for member in group))) for group in groups
+        )
 
     def former_members(self) -> tuple[FormerMemberView, ...]:
-        """The machines that were removed or left, the last one first."""
-        former = sorted(self._replica.members.former.values(), key=lambda each: each.time_ms, reverse=True)
+        """Return the machines that left or were removed, most recent first."""
+        former = sorted(self._replica.members.former.values(), key=lambda removal: removal.time_ms, reverse=True)
         return tuple(
             FormerMemberView(
-                each.member.peer,
-                self._replica.members.name_of(each.member.peer),
-                each.by,
-                rfc3339(each.time_ms),
-                each.reason,
+                removal.member.peer,
+                self._replica.members.name_of(removal.member.peer),
+                removal.by,
+                rfc3339(removal.time_ms),
+                removal.reason,
             )
-            for each in former
+            for removal in former
         )
 
     def clock(self) -> ClockView:
-        """The clock of this peer: heads, frontier, digest."""
+        """Return the heads, frontier and digest of this peer's clock."""
         return replace(clock_view(self._replica), held_up_by=hindrance(self._replica))
 
     def runs(self, limit: int) -> tuple[RunView, ...]:
-        """The newest runs first."""
+        """Return up to `limit` runs, newest first."""
         runs = self._replica.runs.workflow_runs
         runs = sorted(runs, key=_submitted_ms, reverse=True)[:limit]
         return tuple(self._view(run) for run in runs)
 
     def run(self, prefix: str) -> RunView:
-        """Describes a run. Raises NotFound."""
+        """Return a run. May raise NotFound."""
         return self._view(self._find(prefix))
 
     async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """The outcomes of ended jobs' steps, from the peers that have them. Raises NotFound."""
+        """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
         jobs = await steps_of_run(self._find(prefix), self._replica.runs, self.blobs, self.copies)
         return jobs if summaries else without_summaries(jobs)
 
     def artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
-        """The artifacts of a run so far. Raises NotFound."""
+        """Return the artifacts that a run has produced so far. May raise NotFound."""
         return tuple(
             ArtifactView(artifact.name, artifact_number(artifact), artifact.size_bytes, artifact.blob)
             for artifact in self._artifacts(self._find(prefix))
@@ -200,23 +207,23 @@ class Service:
 
     @asynccontextmanager
     async def artifact(self, prefix: str, name: str) -> AsyncGenerator[AsyncIterator[bytes]]:
-        """Reads an artifact, from whichever peer has it. Raises NotFound, TryLater."""
+        """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         run = self._find(prefix)
-        kept = {artifact.name: artifact for artifact in self._artifacts(run)}
-        if name not in kept:
-            raise NotFound(f"the run has no artifact {name!r}", names_like(name, kept))
+        artifacts = {artifact.name: artifact for artifact in self._artifacts(run)}
+        if name not in artifacts:
+            raise NotFound(f"the run has no artifact {name!r}", names_like(name, artifacts))
         workers = {claim.author for task in run.specs for claim in run.claims(task)}
         try:
-            await self.copies.need((kept[name].blob,), sorted(workers))
+            await self.copies.need((artifacts[name].blob,), sorted(workers))
         except TryLater:
-            gone = GoneFiles(self._replica, self.blobs, self.network)
-            raise gone.error(f"the artifact {name}", kept[name].blob, sorted(workers)) from None
-        async with aclosing(read_blob(self.blobs, kept[name].blob, 0)) as chunks:
+            missing_blobs = GoneFiles(self._replica, self.blobs, self.network)
+            raise missing_blobs.error(f"the artifact {name}", artifacts[name].blob, sorted(workers)) from None
+        async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
     def _artifacts(self, run: Run) -> tuple[Artifact, ...]:
-        kept = self._replica.runs.artifacts(run)
-        return tuple(artifact for artifact in kept if artifact.size_bytes)
+        artifacts = self._replica.runs.artifacts(run)
+        return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _view(self, run: Run) -> RunView:
         return run_view(self._replica, run, self.peer.steps, trio.current_time())
@@ -228,17 +235,17 @@ class Service:
         if len(runs) == 1:
             return runs[0]
         if not runs:
-            until_ms = self._replica.log.horizon_ms
-            old = f"; those that ended before {rfc3339(until_ms)[:10]} are forgotten" if until_ms else ""
-            old = "; older runs are still on their way" if self._replica.log.is_partial else old
-            raise NotFound(f"no run {prefix!r}{old}", "see: coterie workflow list")
-        shown = ", ".join(run.id for run in runs[:CANDIDATES_SHOWN_MAX])
-        raise NotFound(f"{len(runs)} runs begin with {prefix!r}: {shown}", "give more of the id")
+            horizon_ms = self._replica.log.horizon_ms
+            detail = f"; runs that finished before {rfc3339(horizon_ms)[:10]} have been pruned" if horizon_ms else ""
+            detail = "; older runs are still being synchronized" if self._replica.log.is_partial else detail
+            raise NotFound(f"run {prefix!r} not found{detail}", "see: coterie workflow list")
+        candidates = ", ".join(run.id for run in runs[:CANDIDATES_SHOWN_MAX])
+        raise NotFound(f"the prefix {prefix!r} matches {len(runs)} runs: {candidates}", "use a longer prefix")
 
-    # -- what is wished -------------------------------------------------------------------------------------------
+    # -- commands -------------------------------------------------------------------------------------------------
 
     async def submit(self, request: SubmitRequest, source: Path | None = None) -> RunView:
-        """Plans, stores and announces a run; returns once it is durable. Raises InvalidWorkflow, NotAllowed."""
+        """Plan, store and announce a run, and return once it is durable. May raise InvalidWorkflow or NotAllowed."""
         self._require_submitter()
         tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
         submit = await self.submitter.submission(request, tree)
@@ -247,40 +254,44 @@ class Service:
 
     def _require_submitter(self) -> None:
         if not self._replica.local.may("submit"):
-            raise NotAllowed("this peer may not submit", "ask an admin for an invitation with the role submit")
+            raise NotAllowed(
+                "this peer does not have the `submit` role", "ask an admin for an invitation with the `submit` role"
+            )
 
     def kept(self, kind: Literal["secrets", "variables"]) -> Values:
-        """The values that the user keeps here for runs."""
+        """Return this machine's store of secrets or variables."""
         return self.values.secrets if kind == "secrets" else self.values.variables
 
     async def rerun(self, prefix: str, request: RerunRequest) -> RunView:
-        """Submits a run again that has ended; returns once the new one is durable. Raises UserError."""
+        """Resubmit a finished run, and return the new run once it is durable. May raise UserError."""
         self._require_submitter()
         if is_for_workers(self._find(prefix)):
-            raise UserError("a task for workers cannot be run again", "submit a new one: coterie task submit --help")
-        repeater = Repeater(self.key, self._replica, self.blobs, self.copies, self.values)
-        submit = await repeater.submission(self._find(prefix), request)
+            raise UserError("a worker task cannot be rerun", "submit a new task: coterie task submit --help")
+        planner = Repeater(self.key, self._replica, self.blobs, self.copies, self.values)
+        submit = await planner.submission(self._find(prefix), request)
         require_takers(submit, self._replica)
-        new = self._find(await self.peer.submit(submit))
-        self.copies.want(kept_blobs(new, self._replica.runs), ())  # as of all runs of this machine
-        return self._view(new)
+        new_run = self._find(await self.peer.submit(submit))
+        self.copies.want(
+            kept_blobs(new_run, self._replica.runs), ()
+        )  # Keep local copies, as for every run submitted here.
+        return self._view(new_run)
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
-        """Records that the run is to be stopped; one that has ended stays as it is. Raises NotFound, NotAllowed."""
+        """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
         run = self._find(prefix)
         if not self._replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
         return self._view(run)
 
     async def keep(self, prefix: str, keep: bool) -> KeptRunView:
-        """Has all members keep what they have of a run, or no longer. Raises NotFound, NotAllowed."""
+        """Pin or unpin a run on all members. May raise NotFound or NotAllowed."""
         run = self._find(prefix)
         self._require_submitter()
         await self.peer.note(KEPT_RUNS, {run.id: "kept" if keep else ""})
         return KeptRunView(run.id, keep)
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
-        """Decides about the jobs that wait for an approval by this peer. Raises UserError."""
+        """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
         run = self._find(prefix)
         for task in tasks_to_decide(self._replica, run, job):
             await self.peer.decide(run.id, task, reject, comment)
@@ -288,35 +299,42 @@ class Service:
 
     @property
     def environments(self) -> KeptEnvironments:
-        """The rules of the environments that the user keeps here."""
+        """The environment protection rules that are stored on this machine."""
         return KeptEnvironments(self.values.environments, self._replica)
 
     def invite(
-        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, newcomer: str = ""
+        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, invitee: str = ""
     ) -> InviteView:
-        """A token for newcomers. Raises NotAllowed where this peer is no admin."""
+        """Create an invitation, optionally for the machine named `invitee`. Raise NotAllowed if this peer is not an
+        admin.
+        """
         if not self._replica.local.may("admin"):
-            raise NotAllowed("only an admin may invite", "ask an admin to run: coterie invite")
+            raise NotAllowed("only an admin can create invitations", "ask an admin to run: coterie invite")
         if (key := self._replica.coterie.inviting_key()) is None:
             raise NotAllowed(
-                "the admin that made this machine one could not let it invite others",
-                "there, or on the machine of another admin, type: coterie invite",
+                "this machine cannot create invitations: the admin that promoted it could not delegate that permission",
+                "run `coterie invite` on that admin's machine or on another admin's",
             )
         if not roles or not set(roles) <= ROLES:
-            raise UserError(f"unknown role among {', '.join(roles)}", "roles are " + ", ".join(sorted(ROLES)))
+            raise UserError(f"unknown role among {', '.join(roles)}", "valid roles: " + ", ".join(sorted(ROLES)))
         if len(labels) > LABELS_MAX or not 1 <= uses <= 1_000_000 or not 0 < valid_s <= INVITE_VALID_S_MAX:
-            raise UserError("labels, uses or validity are out of bounds", "see: coterie invite --help")
-        others = sorted(self.network.connected() & self._replica.members.keys())
-        contacts = contacts_of(self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, others)))
+            raise UserError(
+                "the number of labels, the number of uses or the validity period is out of range",
+                "see: coterie invite --help",
+            )
+        connected_members = sorted(self.network.connected() & self._replica.members.keys())
+        contacts = contacts_of(
+            self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, connected_members))
+        )
         terms = Terms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
-        return make_invitation(key, self._replica, terms, contacts, newcomer)
+        return make_invitation(key, self._replica, terms, contacts, invitee)
 
     async def verify(self) -> VerifyView:
-        """Checks every stored event again and compares digests."""
+        """Verify every stored event and compare the state digests."""
         return await verify(self._replica, self.store)
 
     def metrics(self) -> bytes:
-        """The metrics of this daemon, in the text format of Prometheus."""
+        """Return the daemon's metrics in the Prometheus text format."""
         replica, metrics = self._replica, self.peer.metrics
         metrics.clock(replica.log.event_count, replica.log.pending_count, len(replica.log.heads))
         metrics.peers(len(replica.members), len(self.network.connected() & replica.members.keys()))
@@ -329,21 +347,21 @@ class Service:
         return metrics.exposition()
 
     def changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
-        """Run ids as they change, None for anything else."""
+        """Watch for changes. The iterator yields the ID of a changed run, or None for any other change."""
         return self.peer.changes.watch()
 
     def stop(self) -> None:
-        """Begins a clean exit."""
+        """Start a graceful shutdown."""
         self.stopping.set()
 
     def logs(
         self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """A job's output from whichever peer has it; `attempt` None is the one that counts. Raises NotFound."""
+        """Stream a job's log from any peer that has it. `attempt` defaults to the effective one. May raise NotFound."""
         return self._logs.read(self._find(prefix), job, attempt, offset, follow)
 
     def has_log(self, prefix: str, job: str) -> bool:
-        """Is a job's output on this machine? Raises NotFound."""
+        """Return whether a job's log is stored on this machine. May raise NotFound."""
         return self._logs.is_here(self._find(prefix), job)
 
     @property

@@ -1,4 +1,4 @@
-"""The service behind the control socket, as its routes see it."""
+"""The protocols through which the API routes use the daemon."""
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -25,136 +25,142 @@ from coterie.retention.views import KeptRunView
 
 
 class Values(Protocol):
-    """The secrets, or the variables, that are kept here. Names ignore case."""
+    """The secrets or the variables that are stored on this machine. Names are case-insensitive."""
 
     def list(self) -> tuple[ValueView, ...]:
-        """Lists the values."""
+        """Return all entries. The values of secrets are omitted."""
         ...
 
     def set(self, name: str, environment: str, value: str, repository: str = "") -> ValueView:
-        """Adds or replaces one, durably. Raises BadValue, which does not tell the value."""
+        """Durably add or replace an entry. May raise BadValue, whose message never includes the value."""
         ...
 
     def remove(self, name: str, environment: str, repository: str = "") -> None:
-        """Forgets one. Raises NotFound."""
+        """Delete an entry. Raise NotFound if it does not exist."""
         ...
 
 
 class Environments(Protocol):
-    """The rules of deployment environments that are kept here. Names ignore case."""
+    """The environment protection rules that are stored on this machine. Names are case-insensitive."""
 
     def list(self) -> tuple[EnvironmentView, ...]:
-        """All environments that have rules."""
+        """Return all environments that have rules."""
         ...
 
-    def set(self, wanted: EnvironmentView) -> EnvironmentView:
-        """Replaces the rules of one, durably; approvers may be given by their names. Raises UserError."""
+    def set(self, environment: EnvironmentView) -> EnvironmentView:
+        """Durably replace the rules of an environment. Approvers may be given by name. May raise UserError."""
         ...
 
     def remove(self, name: str, repository: str = "") -> None:
-        """Forgets the rules of one. Raises NotFound."""
+        """Delete the rules of an environment. Raise NotFound if it has none."""
         ...
 
 
 class Daemon(Protocol):
-    """The service behind the control socket. Ids may be unique prefixes; errors are UserErrors."""
+    """The core service behind the API. Runs are identified by ID or unique ID prefix. Errors are UserErrors."""
 
     @property
     def isolation(self) -> IsolationView | None:
-        """The isolation of jobs on this machine."""
+        """The isolation level of jobs on this machine."""
         ...
 
     def status(self) -> StatusView:
-        """The state of this daemon."""
+        """Return a summary of the daemon's state."""
         ...
 
     def members(self) -> tuple[MemberView, ...]:
-        """The coterie, self first."""
+        """Return the members, starting with this peer."""
         ...
 
     def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
-        """The invitations that let in more machines than they were meant for."""
+        """Return the invitations that admitted more machines than they allow."""
         ...
 
     def former_members(self) -> tuple[FormerMemberView, ...]:
-        """The machines that were removed or left, the last one first."""
+        """Return the machines that left or were removed, most recent first."""
         ...
 
     def clock(self) -> ClockView:
-        """Heads, frontier, digest."""
+        """Return the heads, frontier and digest of this peer's clock."""
         ...
 
     def runs(self, limit: int) -> tuple[RunView, ...]:
-        """The newest runs first."""
+        """Return up to `limit` runs, newest first."""
         ...
 
     def run(self, prefix: str) -> RunView:
-        """Describes a run. Raises NotFound."""
+        """Return a run. May raise NotFound."""
         ...
 
     async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """The outcomes of ended jobs' steps, from the peers that have them. Raises NotFound."""
+        """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
         ...
 
     def artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
-        """The artifacts of a run so far. Raises NotFound."""
+        """Return the artifacts that a run has produced so far. May raise NotFound."""
         ...
 
     def artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Reads an artifact, from whichever peer has it. Raises NotFound, TryLater."""
+        """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         ...
 
     async def submit(self, request: SubmitRequest, source: Path | None = None) -> RunView:
-        """Plans, stores and announces a run; returns once it is durable. Raises InvalidWorkflow, NotAllowed."""
+        """Plan, store and announce a run, and return once it is durable. May raise InvalidWorkflow or NotAllowed."""
         ...
 
     async def rerun(self, prefix: str, request: RerunRequest) -> RunView:
-        """Submits a run again that has ended; returns the new one. Raises UserError."""
+        """Resubmit a finished run, and return the new run. May raise UserError."""
         ...
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
-        """Records that the run is to be stopped; one that has ended stays as it is. Raises NotFound, NotAllowed."""
+        """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
         ...
 
     async def keep(self, prefix: str, keep: bool) -> KeptRunView:
-        """Has all members keep what they have of a run, or no longer. Raises NotFound, NotAllowed."""
+        """Pin or unpin a run. All members retain the data of pinned runs. May raise NotFound or NotAllowed."""
         ...
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
-        """Lets jobs go on that wait for an approval by this peer, or fails them. Raises UserError."""
+        """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
         ...
 
     def invite(self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float) -> InviteView:
-        """A token for newcomers. Raises NotAllowed where this peer is no admin."""
+        """Create an invitation. Raise NotAllowed if this peer is not an admin."""
         ...
 
     async def verify(self) -> VerifyView:
-        """Checks every stored event again and compares digests."""
+        """Verify every stored event and compare the state digests."""
         ...
 
     def kept(self, kind: Literal["secrets", "variables"]) -> Values:
-        """The values that the user keeps here for runs."""
+        """Return this machine's store of secrets or variables."""
         ...
 
     @property
     def environments(self) -> Environments:
-        """The rules of the environments that the user keeps here."""
+        """The environment protection rules that are stored on this machine."""
         ...
 
     def metrics(self) -> bytes:
-        """The metrics of this daemon, in the text format of Prometheus."""
+        """Return the daemon's metrics in the Prometheus text format."""
         ...
 
     def changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
-        """Run ids as they change, None for anything else; a slow reader misses repetitions, never the last word."""
+        """Watch for changes. The iterator yields the ID of a changed run, or None for any other change.
+
+        Repeated changes are coalesced for a slow reader, but the latest change is never lost.
+        """
         ...
 
     def logs(
         self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """A job's output from whichever peer has it; `attempt` None is the one that counts. Raises NotFound."""
+        """Stream a job's log from any peer that has it. May raise NotFound.
+
+        If `attempt` is None, use the effective attempt, which is the one that determines the job's result.
+        """
         ...
 
     def stop(self) -> None:
-        """Begins a clean exit."""
+        """Start a graceful shutdown."""
         ...

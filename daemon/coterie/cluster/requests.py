@@ -1,7 +1,7 @@
-"""Requests to start runs, the same from the control socket to the clock.
+"""Requests that start runs, shared by the API and the services behind it.
 
-The socket holds clients to the bounds that the fields name. `__qualname__` names a request's schema in
-/v1/openapi.json, for ever.
+The API enforces the limits in the field annotations. `__qualname__` sets the name of a request's schema in
+/v1/openapi.json, and must never change.
 """
 
 from collections.abc import Mapping
@@ -32,14 +32,17 @@ GivenValues = Annotated[Mapping[Short, str], Field(max_length=VALUES_MAX), OPTIO
 
 @dataclass(frozen=True, slots=True)
 class SubmitRequest:
-    """A run to submit. `source` is what /v1/sources answered for the source tree."""
+    """A run to submit. `source` is the ID that /v1/sources returned for the source tree.
+
+    `care` is the execution guarantee.
+    """
 
     __qualname__ = "SubmitBody"
     __pydantic_config__: ClassVar = ConfigDict(extra="forbid", title=__qualname__)
 
     file: PathText
     text: WorkflowText
-    """Planned by the daemon again, whatever the client made of it."""
+    """The workflow file's contents. The daemon always plans the workflow itself, even if the client already did."""
     event: Annotated[str, Field(min_length=1, max_length=64)] = "workflow_dispatch"
     payload: Payload = field(default_factory=dict[str, JsonValue])
     inputs: Inputs = field(default_factory=dict[str, str])
@@ -51,23 +54,23 @@ class SubmitRequest:
     git: Annotated[
         Mapping[Short, Annotated[str, Field(max_length=4096)]], Field(max_length=GIT_FACTS_MAX), OPTIONAL
     ] = field(default_factory=dict[str, str])
-    """The client's knowledge of the tree: sha, ref, ref_name, repository, actor."""
+    """Git metadata supplied by the client: sha, ref, ref_name, repository, actor."""
     secrets: GivenValues = field(default_factory=dict[str, str], repr=False)
-    """Secrets for this run, which come before those that are kept here; so do `variables`."""
+    """Secrets for this run only. Like `variables`, they override the stored values."""
     variables: GivenValues = field(default_factory=dict[str, str])
     files: Annotated[Mapping[Short, WorkflowText], Field(max_length=CALLED_MAX), OPTIONAL] = field(
         default_factory=dict[str, str]
     )
-    """The reusable workflows that are called, by the names under which they are: `./.github/workflows/a.yml`."""
+    """The reusable workflows that are called, keyed by reference, such as `./.github/workflows/a.yml`."""
     repositories: Annotated[tuple[PathText, ...], Field(max_length=REPOSITORY_NAMES_MAX)] = ()
-    """The names of the tree's repository in `coterie secret list`, the narrowest last."""
+    """The names of the source repository as in `coterie secret list`, with the most specific name last."""
 
 
 @dataclass(frozen=True, slots=True)
 class RerunRequest:
-    """The part of a run to repeat: all, what did not succeed (`failed`), or one `job`; with all that depends on it.
+    """The jobs to rerun: all (the default), the unsuccessful ones (`failed`), or one `job`, plus their dependents.
 
-    `secrets` come before those that the run had.
+    `secrets` override the secrets of the original run.
     """
 
     __qualname__ = "RepeatBody"
@@ -80,23 +83,23 @@ class RerunRequest:
 
 @dataclass(frozen=True, slots=True)
 class RegisterRequest:
-    """A workflow to register; the event and the payload in `submit` do not count."""
+    """A workflow to register. The event and the payload in `submit` are ignored."""
 
     __qualname__ = "RegisterBody"
     __pydantic_config__: ClassVar = ConfigDict(extra="forbid", title=__qualname__)
 
     submit: SubmitRequest
     name: Annotated[str, Field(max_length=200)] = ""
-    """The name of the registration; empty for that of the workflow."""
+    """The name of the registration. Defaults to the name of the workflow."""
     missed: Missed = "latest"
     overlap: Overlap = "allow"
 
 
 @dataclass(frozen=True, slots=True)
 class TriggerRequest:
-    """An event to let happen; `changed` are the paths that it touches, null where they are not known.
+    """An event to trigger. `changed` lists the changed paths, or is null if they are unknown.
 
-    With `workflow` only the registered workflow of that name hears of it.
+    If `workflow` is set, only the registered workflow with that name receives the event.
     """
 
     __qualname__ = "TriggerBody"

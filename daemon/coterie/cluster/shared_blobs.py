@@ -1,4 +1,4 @@
-"""Blobs for people: any file in by its bytes, and out by its CID, wherever it is."""
+"""User-managed blobs: stores any file, and retrieves a file by CID from wherever it is available."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
@@ -18,36 +18,36 @@ from coterie_protocols.formats.unixfs import naming_like
 from coterie_protocols.identity import PeerId
 
 SEARCH_S_MAX: Final = 60.0
-"""The time in which members are asked, one after the other."""
+"""The total time limit for querying members, which are queried one at a time."""
 _SCHEMES: Final = ("ipfs://", "/ipfs/")
 _RAW, _DAG_PB, _DAG_CBOR = 0x55, 0x70, 0x71
 _SHA_256: Final = 0x12
 
 
 class WritableBlobs(Blobs, Protocol):
-    """Blobs that can also be made of what arrives."""
+    """A blob store that also accepts uploads."""
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
-        """Stores what arrives and names it. Raises BadMessage if it is too large."""
+        """Store a stream and return its CID. Raise BadMessage if it is too large."""
         ...
 
     def give(self, cids: Iterable[Cid]) -> None:
-        """Notes that the owner of this machine handed these blobs over."""
+        """Mark blobs as added by the owner of this machine, which exempts them from retention."""
         ...
 
     def given(self) -> frozenset[Cid]:
-        """The blobs that the owner of this machine handed over."""
+        """Return the blobs that the owner of this machine added."""
         ...
 
     def take_back(self, cid: Cid) -> None:
-        """Removes a blob that the owner handed over."""
+        """Delete a blob that the owner added."""
         ...
 
 
 class SharedBlobs:
-    """Finds blobs here, then at the members, then at the owner's IPFS nodes.
+    """Looks for blobs locally, then on other members, then on the owner's IPFS nodes.
 
-    What others have passes through, and is not kept here.
+    Blobs from other machines are streamed through and are not stored locally.
     """
 
     def __init__(
@@ -56,30 +56,31 @@ class SharedBlobs:
         network: Network,
         members: Callable[[], Sequence[PeerId]],
         exchange: Exchange,
-        own_nodes: Callable[[], Sequence[PeerId]],
+        trusted_nodes: Callable[[], Sequence[PeerId]],
     ) -> None:
-        """`own_nodes` are the IPFS nodes that may know what we look for. Strangers are never asked."""
+        """`trusted_nodes` returns the IPFS nodes that may see our requests. Other non-members are never queried."""
         self._blobs = blobs
         self._network = network
         self._members = members
         self._exchange = exchange
-        self._own_nodes = own_nodes
+        self._own_nodes = trusted_nodes
 
     async def add(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
-        """Keeps a file durably; returns its name and its size. Raises UserError."""
+        """Store a file durably, and return its CID and size. May raise UserError."""
         try:
             cid = await self._blobs.add(chunks)
         except BadMessage as error:
-            raise UserError(str(error), "raise blob_bytes_max on every peer that is to have it") from None
+            raise UserError(str(error), "increase blob_bytes_max on every peer that should store the file") from None
         self._blobs.give([cid])
         return cid, self._blobs.size(cid)
 
     async def remove(self, text: str) -> tuple[Cid, int]:
-        """Removes a file that `add` kept; returns its name and its size. Raises NotFound, UserError."""
+        """Delete a file that `add` stored, and return its CID and size. May raise NotFound or UserError."""
         cid = cid_of_user(text)
         if cid not in self._blobs.given():
             raise NotFound(
-                f"{cid} was not put here by `coterie blob put`", "files of runs go by themselves: coterie disk"
+                f"{cid} was not added to this machine with `coterie blob put`",
+                "the files of runs expire automatically; see: coterie disk",
             )
         size = self._blobs.size(cid)
         await trio.to_thread.run_sync(self._blobs.take_back, cid)
@@ -87,83 +88,89 @@ class SharedBlobs:
 
     @asynccontextmanager
     async def get(self, text: str, source: str | None) -> AsyncGenerator[Download]:
-        """The file that the CID `text` names. Raises UserError; while iterating Unreachable or BadMessage.
+        """Open the file with the CID `text`. May raise UserError; reading it may raise Unreachable or BadMessage.
 
-        `source` is an IPFS node, as `coterie.ports.network.Exchange` has it; then nobody else is asked.
+        `source` is an IPFS node in the format of `coterie.ports.network.Exchange`. If it is given, no other peer is
+        queried.
         """
         cid = cid_of_user(text)
-        async with AsyncExitStack() as opened:
+        async with AsyncExitStack() as exit_stack:
             if self._blobs.has(cid):
                 yield Download(self._blobs.size(cid), read_blob(self._blobs, cid, 0))
             elif source is not None:
-                yield await self._of_node(cid, source, opened)
+                yield await self._of_node(cid, source, exit_stack)
             else:
-                yield await self._of_member(cid, opened) or await self._of_own_node(cid, opened)
+                yield await self._of_member(cid, exit_stack) or await self._of_own_node(cid, exit_stack)
 
-    async def _of_member(self, cid: Cid, opened: AsyncExitStack) -> Download | None:
-        """Downloads it from the first that has it: others say so at once. In a large coterie some must be dialled."""
+    async def _of_member(self, cid: Cid, exit_stack: AsyncExitStack) -> Download | None:
+        """Download from the first member that has the blob.
+
+        Members that lack it respond immediately. Connected members are tried first, because in a large coterie the
+        others must be dialed.
+        """
         connected = self._network.connected()
-        until = trio.current_time() + SEARCH_S_MAX
+        deadline = trio.current_time() + SEARCH_S_MAX
         for peer in sorted(self._members(), key=lambda member: member not in connected):
             if peer == self._network.peer_id:
                 continue
-            if trio.current_time() > until:
+            if trio.current_time() > deadline:
                 break
-            async with AsyncExitStack() as asking:
+            async with AsyncExitStack() as request_stack:
                 try:
-                    chunks = await asking.enter_async_context(aclosing(bytes_of_blob(self._network, peer, cid)))
+                    chunks = await request_stack.enter_async_context(aclosing(bytes_of_blob(self._network, peer, cid)))
                     first = await anext(chunks, b"")
                 except Unreachable:
                     continue
-                opened.push_async_exit(asking.pop_all())
+                exit_stack.push_async_exit(request_stack.pop_all())
                 return Download(None, _checked(cid, first, chunks))
         return None
 
-    async def _of_own_node(self, cid: Cid, opened: AsyncExitStack) -> Download:
+    async def _of_own_node(self, cid: Cid, exit_stack: AsyncExitStack) -> Download:
         for node in self._own_nodes():
             try:
-                return await self._of_node(cid, node, opened)
+                return await self._of_node(cid, node, exit_stack)
             except TryLater:
                 continue
-        raise NotFound(f"nobody in reach has the blob {cid}", "name an IPFS node that has it with --from")
+        raise NotFound(f"no reachable peer has the blob {cid}", "use --from to specify an IPFS node that has it")
 
-    async def _of_node(self, cid: Cid, source: str, opened: AsyncExitStack) -> Download:
+    async def _of_node(self, cid: Cid, source: str, exit_stack: AsyncExitStack) -> Download:
         try:
-            return await opened.enter_async_context(self._exchange.download(cid, source))
+            return await exit_stack.enter_async_context(self._exchange.download(cid, source))
         except Unreachable as error:
             hint = (
-                "see whether that node runs, has it, and is at an address like /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW..."
+                "check that the node is running and has the blob; addresses look like "
+                "/ip4/192.0.2.7/tcp/4001/p2p/12D3KooW..."
             )
-            raise TryLater(f"the blob can't be fetched: {error}", hint) from None
+            raise TryLater(f"cannot fetch the blob: {error}", hint) from None
         except BadMessage as error:
-            raise UserError(f"{cid} is no file that could be read: {error}") from None
+            raise UserError(f"{cid} is not a readable file: {error}") from None
 
 
-async def _checked(cid: Cid, first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Passes all chunks on, but no end to them if they are not what `cid` names. Raises BadMessage."""
-    naming = naming_like(cid)
-    naming.update(first)
+async def _checked(cid: Cid, first: bytes, remaining_chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield all chunks, then raise BadMessage if their hash does not match `cid`."""
+    hasher = naming_like(cid)
+    hasher.update(first)
     yield first
-    async for chunk in rest:
-        naming.update(chunk)
+    async for chunk in remaining_chunks:
+        hasher.update(chunk)
         yield chunk
-    if naming.cid() != cid:
-        raise BadMessage(f"a member has sent other bytes than those of {cid}")
+    if hasher.cid() != cid:
+        raise BadMessage(f"a member sent data that does not match {cid}")
 
 
 def cid_of_user(text: str) -> Cid:
-    """The CID of a file in whatever way it is written, as blobs are named here. Raises UserError."""
+    """Parse a file CID in any common notation into the blob store's canonical form. May raise UserError."""
     for scheme in _SCHEMES:
         text = text.removeprefix(scheme)
     try:
         decoded = libipld.decode_cid(text)
     except (ValueError, TypeError):
-        hint = "one looks like bafkrei… or bafybei…; see: coterie workflow artifacts"
-        raise UserError(f"{text!r} is no CID", hint) from None
-    codec, hashed = int(decoded["codec"]), decoded["hash"]
+        hint = "a CID looks like bafkrei… or bafybei…; see: coterie workflow artifacts"
+        raise UserError(f"{text!r} is not a valid CID", hint) from None
+    codec, multihash = int(decoded["codec"]), decoded["hash"]
     if codec == _DAG_CBOR:
-        raise UserError(f"{text} names an event or other data, not a file", "see: coterie clock")
-    if codec not in (_RAW, _DAG_PB) or (hashed["code"], hashed["size"]) != (_SHA_256, 32):
-        raise UserError(f"{text} names no file by SHA-256, and nothing else can be fetched")
-    digest: bytes = hashed["digest"]
+        raise UserError(f"{text} identifies an event or other structured data, not a file", "see: coterie clock")
+    if codec not in (_RAW, _DAG_PB) or (multihash["code"], multihash["size"]) != (_SHA_256, 32):
+        raise UserError(f"cannot fetch {text}: only file CIDs that use SHA-256 are supported")
+    digest: bytes = multihash["digest"]
     return Cid(libipld.encode_cid((RAW_PREFIX if codec == _RAW else DAG_PB_PREFIX) + digest))

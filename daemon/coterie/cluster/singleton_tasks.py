@@ -1,13 +1,13 @@
-"""Shares duties among the members of a coterie: work such as polling a service, which one of them does for all.
+"""Singleton tasks: work that one member does on behalf of the whole coterie, such as polling a forge.
 
-A part of the daemon that has such work runs the same loop on every machine:
+A component with such work runs the same loop on every machine:
 
     while True:
-        async with duties.hold("github-poll"):
-            await poll_for_ever()
+        async with singletons.hold("github-poll"):
+            await poll_forever()
 
-Exactly one member gets past `hold`, and the others wait there. When that member leaves, falls silent or ends the block,
-another one goes on.
+One member enters the block, and the others wait in `hold`. When that member leaves, goes offline or exits the block,
+another member takes over.
 """
 
 import hashlib
@@ -32,44 +32,46 @@ from coterie_protocols.scheduling.workers import DUTY, TASK_EVENT, worker_task
 from coterie_protocols.stimuli import TaskResult
 
 TURN_S: Final = 0.5
-"""The time that each member leaves to nearer ones, before it submits the task that a duty is."""
+"""The delay per higher-ranked member before a member submits the task, which avoids duplicate submissions."""
 AGAIN_S: Final = 10.0
-"""The time between two beginnings of a duty on one machine, since the clock keeps each of them; and after which a
-request is repeated that the peer was too busy for."""
+"""The minimum interval between two acquisitions on one machine, because the clock records each of them.
+
+It is also the delay before retrying a request that the peer was too busy to handle.
+"""
 REFUSALS_MAX: Final = 3
 GIVE_WAY_S: Final = 600.0
-"""After so many refusals in a row, by the service that a duty is about, its holder leaves it to others for so long."""
+"""How long a holder leaves the task to other members after REJECTIONS_MAX consecutive rejections by the service."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class Duty:
-    """A duty that this machine holds. `lost` says why it no longer does; empty while it does."""
+    """This machine's lease on a singleton task. `lost` is the reason it was lost, or empty while it is held."""
 
     name: str
     lost: str = ""
 
 
 class Duties(Protocol):
-    """The duties of the members of one coterie, by their names."""
+    """The singleton tasks of a coterie, identified by name."""
 
     def hold(self, name: str) -> AbstractAsyncContextManager[Duty]:
-        """Waits until this machine holds the duty `name`, and holds it until the block ends.
+        """Wait until this machine acquires the singleton task `name`, and hold it until the block exits.
 
-        If the duty is lost meanwhile, because another member's claim counts, the block is cancelled, and the code
-        after it goes on with `Duty.lost` set: call `hold` again to wait for the next turn. While a coterie is cut in
-        two, each part has a holder, so that the work goes on; once they hear each other, one of them loses it. So
-        whatever the holder does for others must bear to be done twice.
+        If another member's claim wins in the meantime, the block is cancelled and execution continues after it with
+        `SingletonLease.lost` set. Call `hold` again to wait for the next opportunity. During a network partition, each
+        side has a holder so that the work continues, and one of them loses the lease when the partition heals. The
+        holder's work must therefore be idempotent.
 
-        A successor begins some 15 s after a holder fell silent, and at once after one that ended its block. It knows
-        nothing of its predecessor: what it has to know must stand in the clock, or with the service that it asks.
+        A successor starts about 15 s after the holder goes offline, or immediately after the holder exits the block. It
+        inherits no state, so any state that it needs must be stored in the clock or in the external service.
         """
         ...
 
 
 def holder_of(name: str, runs: RunQueries) -> PeerId | None:
-    """The member that holds a duty, as far as is known here; None while nobody does."""
+    """Return the member that holds a singleton task according to the local state, or None if no member does."""
     for run in runs.for_workflow(DUTY + name):
         for task in run.specs if runs.status(run) == "running" else ():
             claim = runs.task_state(run, task).claim
@@ -80,10 +82,10 @@ def holder_of(name: str, runs: RunQueries) -> PeerId | None:
 
 @dataclass(slots=True)
 class SharedDuties:
-    """The duties of the members of a coterie. Each is a task for workers, which never ends while somebody holds it.
+    """Implements each singleton task as a worker task that stays unfinished while a member holds it.
 
-    The clock has one open task for each duty. When its holder has ended it, those who wait submit the next one, under
-    an occasion with the next number, so that one counts.
+    The clock has one open task per name. When the holder finishes it, the waiting members submit the next one. They use
+    the next sequence number as the trigger key, so only one submission takes effect.
     """
 
     peer: Peer
@@ -92,19 +94,19 @@ class SharedDuties:
 
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncGenerator[Duty]:
-        """Waits until this machine holds the duty, as `Duties.hold` says."""
+        """Acquire and hold the singleton task `name`. See `SingletonTasks.hold`."""
         await trio.sleep_until(self._begun.get(name, float("-inf")) + AGAIN_S)
         task = await self._take(name.lower())
         self._begun[name] = trio.current_time()
-        duty = Duty(name)
-        log.info("this machine holds a duty", duty=name)
+        lease = Duty(name)
+        log.info("acquired singleton task", duty=name)
         try:
             with task.scope:
-                yield duty
+                yield lease
         finally:
             task.end(TaskResult("success"))
-            duty.lost = task.lost
-            log.info("this machine no longer holds a duty", duty=name, reason=task.lost or "it has ended it")
+            lease.lost = task.lost
+            log.info("no longer holding singleton task", duty=name, reason=task.lost or "released")
 
     async def _take(self, name: str) -> TakenTask:
         task: TakenTask | None = None
@@ -116,47 +118,54 @@ class SharedDuties:
                 nursery.cancel_scope.cancel()
         except BaseException:
             if task is not None:
-                task.give_back("the daemon does something else by now")
+                task.give_back("the daemon no longer wants the task")
             raise
         return task
 
     async def _next(self, name: str) -> TakenTask | None:
-        """Waits for the task; None if the peer has no time for us, or may not work."""
+        """Wait for the task. Return None after a delay if the peer is busy or lacks the `work` role."""
         try:
             return await self.peer.workers.next(frozenset({DUTY + name}), float("inf"))
         except UserError as error:
-            log.debug("cannot wait for a duty now", duty=name, reason=error.message)
+            log.debug("cannot wait for singleton task", duty=name, reason=error.message)
             await trio.sleep(AGAIN_S)
             return None
 
     async def _keep_one_open(self, name: str) -> None:
-        """Submits the task of a duty whenever there is none, in turn with the other members."""
+        """Submit a new task whenever none is open, staggered with the other members."""
         with self.peer.changes.watch() as changes:
             while True:
-                ended = self._ended(name)
-                if ended is None:
+                last_number = self._ended(name)
+                if last_number is None:
                     await anext(changes)
                     continue
-                await trio.sleep(TURN_S * self._turn(f"{name}/{ended}"))
-                if self._ended(name) == ended and not await self._submit(name, ended + 1):
+                await trio.sleep(TURN_S * self._turn(f"{name}/{last_number}"))
+                if self._ended(name) == last_number and not await self._submit(name, last_number + 1):
                     await trio.sleep(AGAIN_S)
 
     def _runs(self, name: str) -> tuple[Run, ...]:
         return self.peer.replica.runs.for_workflow(DUTY + name)
 
     def _ended(self, name: str) -> int | None:
-        """The number of the last task of a duty, 0 before the first; None while it has not ended."""
+        """Return the sequence number of the last task, 0 if there has been none, or None if a task is unfinished."""
         runs = self._runs(name)
         if not all(map(self.peer.replica.runs.has_ended, runs)):
             return None
-        occasions = (run.origin.occasion for run in runs if run.origin is not None)
-        return max((int(each.key) for each in occasions if each is not None and each.key.isdecimal()), default=0)
+        trigger_keys = (run.origin.occasion for run in runs if run.origin is not None)
+        return max(
+            (
+                int(trigger_key.key)
+                for trigger_key in trigger_keys
+                if trigger_key is not None and trigger_key.key.isdecimal()
+            ),
+            default=0,
+        )
 
-    def _turn(self, what: str) -> int:
-        """The number of members here that are nearer."""
+    def _turn(self, key: str) -> int:
+        """Return this peer's rank among the online members for `key`."""
         replica = self.peer.replica
-        here = replica.members.online
-        return rank(hashlib.sha256(what.encode()).digest(), here).index(replica.me)
+        online = replica.members.online
+        return rank(hashlib.sha256(key.encode()).digest(), online).index(replica.me)
 
     async def _submit(self, name: str, number: int) -> bool:
         op = Submit(
@@ -175,6 +184,6 @@ class SharedDuties:
         try:
             await self.peer.submit(op)
         except UserError as error:
-            log.debug("cannot submit a duty now", duty=name, reason=error.message)
+            log.debug("cannot submit singleton task", duty=name, reason=error.message)
             return False
         return True

@@ -1,4 +1,4 @@
-"""Checks the stored events again, and whether the state in use is what they come to."""
+"""Verifies the stored events, and checks that replaying them reproduces the live state."""
 
 from typing import Final
 
@@ -16,24 +16,24 @@ from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES
 
 PROBLEMS_MAX: Final = 100
 EVENTS_AT_ONCE: Final = 200
-"""About 15 ms of work."""
+"""The number of events to verify (in about 15 ms) before yielding to other tasks."""
 
 
 class _Stored(NoHeaders):
-    """The store, for the records of ended runs alone: which events are known must not be taken from it."""
+    """Exposes the store only for loading the records of finished runs. The set of known events must be rebuilt."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
 
     def event(self, cid: Cid) -> Event | None:
-        """A stored event."""
+        """Return a stored event, or None."""
         return self._store.event(cid)
 
 
 class Rebuilt:
-    """Derived state made again from the bytes of events alone, every signature checked.
+    """State that is rebuilt from raw events only, with every signature verified.
 
-    `problems` tells which bytes are no sound events, the first hundred of them.
+    `problems` describes the first PROBLEMS_MAX invalid events.
     """
 
     def __init__(self, coterie: Cid, store: Store) -> None:
@@ -45,11 +45,11 @@ class Rebuilt:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """The problems, one for each event."""
+        """One message per invalid event."""
         return tuple(self._problems.values())
 
     def take(self, data: bytes) -> None:
-        """Inserts an event if it is sound; one that was taken before changes nothing."""
+        """Apply an event if it is valid, or record the problem. Applying an event twice has no effect."""
         try:
             for event in self.clock.insert(decode_event_untrusted(data), answered=True):
                 self.state.apply(event)
@@ -60,28 +60,30 @@ class Rebuilt:
 
 
 async def verify(replica: Replica, store: Store) -> VerifyView:
-    """Checks every stored event again and compares digests, in steps that leave the peer its turns."""
-    again = Rebuilt(replica.coterie.id, store)
+    """Verify every stored event and compare the state digests, yielding regularly to other tasks."""
+    replayed = Rebuilt(replica.coterie.id, store)
     problems = list(store.quick_check())
     for number, data in enumerate(store.replay()):
-        again.take(data)
+        replayed.take(data)
         if number % EVENTS_AT_ONCE == 0:
             await trio.lowlevel.checkpoint()
-    _take_newest(again, store)  # and from here on without a pause, so that both sides are of one moment
-    problems += again.problems
-    if again.clock.count != replica.log.event_count:
-        problems.append(f"{again.clock.count} sound events are stored; {replica.log.event_count} are in use")
-    live, rebuilt = replica.log.digest(), again.state.digest()
+    _take_newest(replayed, store)  # No checkpoints from here on, so that both states are compared at the same point.
+    problems += replayed.problems
+    if replayed.clock.count != replica.log.event_count:
+        problems.append(
+            f"the store has {replayed.clock.count} valid events, but the live state has {replica.log.event_count}"
+        )
+    live, rebuilt = replica.log.digest(), replayed.state.digest()
     if live != rebuilt:
-        problems.append("the state in use is not what the stored events come to")
-    return VerifyView(again.clock.count, live, rebuilt, tuple(problems[:PROBLEMS_MAX]))
+        problems.append("the live state differs from the state rebuilt from the stored events")
+    return VerifyView(replayed.clock.count, live, rebuilt, tuple(problems[:PROBLEMS_MAX]))
 
 
-def _take_newest(again: Rebuilt, store: Store) -> None:
-    position, have = 0, shortened(again.clock.frontier)
+def _take_newest(replayed: Rebuilt, store: Store) -> None:
+    position, frontier = 0, shortened(replayed.clock.frontier)
     while True:
-        position, events = store.missing(have, position, EVENTS_FRAME_BYTES)
+        position, events = store.missing(frontier, position, EVENTS_FRAME_BYTES)
         if not events:
             return
         for data in events:
-            again.take(data)
+            replayed.take(data)

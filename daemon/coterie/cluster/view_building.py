@@ -1,4 +1,4 @@
-"""Turns the replica's state into what the control socket shows."""
+"""Builds API views from the state of the replica."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -21,11 +21,14 @@ from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64
 RUN_CHARS_SHOWN: Final = 12
-"""Enough of a run's id to name it."""
+"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 
 
 def run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0) -> RunView:
-    """A submitted run. `steps` names what the tasks that run here are at, by claim; `now` is in monotonic seconds."""
+    """Build the view of a submitted run.
+
+    `steps` maps the claim of each locally running task to its current step. `now` is in monotonic seconds.
+    """
     submission = run.submission
     assert submission is not None, "only submitted runs are shown"
     views = [replica.runs.task(run, task) for task in run.specs]
@@ -34,11 +37,11 @@ def run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 
     else:
         jobs = tuple(_job_view(view, replica, run, steps, now) for view in views)
     status = replica.runs.status(run)
-    ended = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
-    if not ended:  # no job ever began: the run ended when it was cancelled
-        said = replica.runs.cancellation(run)
-        ended = [rfc3339((submission.header if said is None else said[0]).time_ms)]
-    over = status not in ("queued", "running")
+    end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
+    if not end_times:  # No job ever started, so the run finished when it was cancelled.
+        cancellation = replica.runs.cancellation(run)
+        end_times = [rfc3339((submission.header if cancellation is None else cancellation[0]).time_ms)]
+    has_finished = status not in ("queued", "running")
     return RunView(
         run=run.id,
         status=status,
@@ -48,71 +51,74 @@ def run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 
         priority=submission.op.priority,
         placement=submission.op.placement,
         submitted_at=rfc3339(submission.header.time_ms),
-        ended_at=max(ended) if over else None,
+        ended_at=max(end_times) if has_finished else None,
         jobs=jobs,
         occasion=submission.op.occasion.key if submission.op.occasion is not None else None,
         rerun_of=submission.op.rerun.run if submission.op.rerun is not None else None,
         run_attempt=attempt_of(run),
-        limits={} if over else _limits(replica, submission.header.author),
+        limits={} if has_finished else _limits(replica, submission.header.author),
     )
 
 
 def _limits(replica: Replica, member: PeerId) -> Mapping[str, str]:
-    """The limits that a member has reached, by machine."""
-    told = {peer: limits_in_words(replica.capacity.limits_at(peer, member, DISK)) for peer in replica.members}
-    return {peer: why for peer, why in told.items() if why}
+    """Describe the limits that a member has reached, by machine."""
+    descriptions = {peer: limits_in_words(replica.capacity.limits_at(peer, member, DISK)) for peer in replica.members}
+    return {peer: description for peer, description in descriptions.items() if description}
 
 
 def run_command(verb: str, run: Run) -> str:
-    """The command that does something about a run."""
+    """Return the command line that applies `verb` to a run."""
     return f"coterie {verb} {run.id[:RUN_CHARS_SHOWN]}"
 
 
 def _approval(view: TaskView, replica: Replica, run: Run) -> str:
-    """Names the approver of a job that needed one, with the comment."""
-    given = replica.runs.approval(run, view.spec.id)
-    return "" if given is None else f"{replica.members.name_of(given[1].header.author)} {given[1].op.reason}"
+    """Return the approver and comment of an approved job, or an empty string."""
+    approval = replica.runs.approval(run, view.spec.id)
+    return "" if approval is None else f"{replica.members.name_of(approval[1].header.author)} {approval[1].op.reason}"
 
 
 def _approvers(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
-    """The peers that may approve a task which waits for nothing else, and the same in words."""
+    """Return the approvers of a task that is waiting only for approval, and a message that names them."""
     gate = gate_of(view.spec) if view.ready else None
     if gate is None:
         return (), ""
     names = " or ".join(replica.members.name_of(peer) for peer in gate.approvers if peer in replica.members)
-    return gate.approvers, f"needs approval by {names}: {run_command('approve', run)}"
+    return gate.approvers, f"waiting for approval by {names}: {run_command('approve', run)}"
 
 
 def _job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
     claim, done = view.standing.claim, view.done
-    turn = replica.runs.concurrency_wait(run, view.spec) if view.ready else ""
+    concurrency_reason = replica.runs.concurrency_wait(run, view.spec) if view.ready else ""
     running = view.status is None and view.standing.phase == "claimed"
     started = None
     if done is not None:
         started = rfc3339(done.op.started_ms)
     elif running and claim is not None:
         started = rfc3339(claim.header.time_ms)
-    kept = replica.runs.reused_from(run, view.spec.id)
-    worked = claim if kept is None else replica.runs.task_state(kept, view.spec.id).claim
-    shown = claim if running or done is not None else None
-    approvers, asked = _approvers(view, replica, run)
-    refused = () if running or view.status is not None else refusals(view.spec, replica, run)
+    reused_run = replica.runs.reused_from(run, view.spec.id)
+    original_claim = claim if reused_run is None else replica.runs.task_state(reused_run, view.spec.id).claim
+    visible_claim = claim if running or done is not None else None
+    approvers, approval_reason = _approvers(view, replica, run)
+    rejections = () if running or view.status is not None else refusals(view.spec, replica, run)
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
-        status="waiting" if turn or approvers else _status(view),
-        peer=worked.author if shown and worked else None,
-        attempt=shown.op.attempt if shown else 0,
+        status="waiting" if concurrency_reason or approvers else _status(view),
+        peer=original_claim.author if visible_claim and original_claim else None,
+        attempt=visible_claim.op.attempt if visible_claim else 0,
         started_at=started,
         ended_at=rfc3339(done.op.ended_ms) if done else None,
         needs=view.spec.needs,
         labels=() if gate_of(view.spec) or is_for_workers(run) else view.spec.labels,
         step=steps.get(claim.cid) if running and claim else None,
-        reason=_why_ended(view) or turn or asked or why_queued(view, replica, run, is_refused=bool(refused)),
+        reason=_why_ended(view)
+        or concurrency_reason
+        or approval_reason
+        or why_queued(view, replica, run, is_refused=bool(rejections)),
         log=done.op.log if done else None,
         outputs=done.op.outputs if done else {},
-        kept_from=kept.id if kept is not None else None,
-        refused_by=refused,
+        kept_from=reused_run.id if reused_run is not None else None,
+        refused_by=rejections,
         approvers=approvers,
         approval=_approval(view, replica, run),
         priority_now=replica.capacity.priority_now((run.id, view.spec.id), now),
@@ -120,7 +126,7 @@ def _job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, st
 
 
 def _why_ended(view: TaskView) -> str:
-    """A job that is cancelled while it runs may end first, and then its own result counts."""
+    """Return why a job ended. A cancelled job may still finish before it is stopped, and then its own result wins."""
     is_stopping = view.status == "cancelled" and view.standing.phase == "claimed"
     return f"{view.reason}; it is being stopped" if is_stopping else view.reason
 
@@ -133,27 +139,27 @@ def _status(view: TaskView) -> JobStatus:
     return "queued" if view.ready else "waiting"
 
 
-def _jobs_of_whole_run(whole: JobView, view: TaskView) -> tuple[JobView, ...]:
-    """The jobs that the one task reported, or that task itself while it has not."""
+def _jobs_of_whole_run(task_job: JobView, view: TaskView) -> tuple[JobView, ...]:
+    """Return the jobs that a run's single task reported, or the task itself if it has not reported yet."""
     reports = view.done.op.jobs if view.done else ()
-    return tuple(_reported(report, whole) for report in reports) or (whole,)
+    return tuple(_reported(report, task_job) for report in reports) or (task_job,)
 
 
-def _reported(report: JobReport, whole: JobView) -> JobView:
-    begun = report.status != "skipped" and report.started_ms
+def _reported(report: JobReport, task_job: JobView) -> JobView:
+    has_started = report.status != "skipped" and report.started_ms
     return JobView(
         id=report.id,
         job=report.id.split(" (")[0],
         status=report.status,
-        peer=whole.peer,
-        attempt=whole.attempt,
-        started_at=rfc3339(report.started_ms) if begun else None,
-        ended_at=rfc3339(report.ended_ms) if begun else None,
+        peer=task_job.peer,
+        attempt=task_job.attempt,
+        started_at=rfc3339(report.started_ms) if has_started else None,
+        ended_at=rfc3339(report.ended_ms) if has_started else None,
         needs=(),
-        labels=whole.labels,
+        labels=task_job.labels,
         step=None,
         reason="",
-        log=whole.log,
+        log=task_job.log,
         outputs={},
     )
 
@@ -161,20 +167,20 @@ def _reported(report: JobReport, whole: JobView) -> JobView:
 def member_view(
     replica: Replica, peer: PeerId, now: float, connected: frozenset[PeerId], name: str, free: int
 ) -> MemberView:
-    """A member as this peer sees it, with its `free` slots. `name` is this peer's own, which it need not hear."""
+    """Build the view of a member with `free` free slots. `name` is the local peer's configured name."""
     member = replica.members[peer]
     status = replica.members.status(peer)
-    mine = peer == replica.me
+    is_self = peer == replica.me
     return MemberView(
         peer=peer,
-        name=name if mine else replica.members.name_of(peer),
+        name=name if is_self else replica.members.name_of(peer),
         roles=tuple(sorted(member.roles)),
         labels=tuple(sorted(replica.capacity.labels_of(peer))),
         slots=replica.capacity.slots_of(peer),
         free=max(0, free),
-        state="self" if mine else status.liveness,
-        connected=mine or peer in connected,
-        seen_s=None if mine or status.heard_at is None else round(now - status.heard_at, 3),
+        state="self" if is_self else status.liveness,
+        connected=is_self or peer in connected,
+        seen_s=None if is_self or status.heard_at is None else round(now - status.heard_at, 3),
         addresses=status.addresses,
         ahead_s=None if status.ahead_ms is None else status.ahead_ms / 1000,
         draining=replica.capacity.is_draining(peer),
@@ -182,7 +188,7 @@ def member_view(
 
 
 def clock_view(replica: Replica) -> ClockView:
-    """The Merkle clock and the state's digest."""
+    """Build the view of the Merkle clock and the state digest."""
     log = replica.log
     return ClockView(
         coterie=replica.coterie.id,
@@ -198,17 +204,19 @@ def clock_view(replica: Replica) -> ClockView:
 
 
 def spec_of(run: Run, job: str) -> list[TaskSpec]:
-    """The tasks whose id is `job`, else those whose id or job key begins with it."""
+    """Return the task with the ID `job`, else the tasks with that job key, else those whose ID starts with it."""
     if job in run.specs:
         return [run.specs[job]]
     exact = [spec for spec in run.specs.values() if spec.job == job]
     return exact or [spec for spec in run.specs.values() if spec.id.startswith(job)]
 
 
-def with_peer_book(view: MemberView, known: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:
-    """Adds what the peer book still knows from earlier days."""
+def with_peer_book(view: MemberView, known_peer: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:
+    """Add the last-seen time and the last working address from the address book, which persists across restarts."""
     seen_s = view.seen_s
-    if seen_s is None and known.seen_ms:
-        seen_s = max(0.0, (wall_ms() - known.seen_ms) / 1000)
-    worked = max(known.addresses, key=lambda each: each.worked_ms, default=None)
-    return replace(view, seen_s=seen_s, reached_at=worked.address if worked and worked.worked_ms else None)
+    if seen_s is None and known_peer.seen_ms:
+        seen_s = max(0.0, (wall_ms() - known_peer.seen_ms) / 1000)
+    last_working = max(known_peer.addresses, key=lambda address: address.worked_ms, default=None)
+    return replace(
+        view, seen_s=seen_s, reached_at=last_working.address if last_working and last_working.worked_ms else None
+    )

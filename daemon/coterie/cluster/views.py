@@ -1,6 +1,6 @@
-"""Views on the control socket, as plain data: field by field the JSON of the API, and of every `--json`.
+"""API views. Their fields map directly to the JSON keys of the API and of every `--json` output.
 
-Keys are stable, and only ever added to.
+Keys are stable: they may be added, but never renamed or removed.
 """
 
 from collections.abc import Mapping
@@ -16,9 +16,9 @@ JobStatus = Literal["waiting", "queued", "running"] | Status
 
 @dataclass(frozen=True, slots=True)
 class ObstacleView:
-    """Machines that the same keeps from running a job; `why` is empty for those that could.
+    """A group of machines that cannot run a job for the same reason (`why`), which is empty if they can run it.
 
-    `peers` has the first of them, and `count` says how many they are.
+    `peers` lists the first few machines, and `count` is their total number.
     """
 
     why: str
@@ -28,11 +28,11 @@ class ObstacleView:
 
 @dataclass(frozen=True, slots=True)
 class JobView:
-    """A job of a run. Times are RFC 3339 UTC with milliseconds; `peer` is who holds or held it.
+    """A job of a run. Times are RFC 3339 in UTC, with milliseconds. `peer` is the machine that runs or ran the job.
 
-    `kept_from` is the earlier run whose result a rerun took over. `refused_by` says of a job that no member may run
-    what keeps those that work from it. Where the job waits for nothing but an approval, `approvers` are the peers that
-    may give it; `approval` tells who has given it, and what was said.
+    `kept_from` is the earlier run whose result a rerun reused. If no member may run the job, `refused_by` gives the
+    reasons of the members with the `work` role. If the job is waiting only for approval, `approvers` lists the peers
+    that can approve it. `approval` contains the approver's name and comment.
     """
 
     id: str
@@ -53,15 +53,15 @@ class JobView:
     approvers: tuple[str, ...] = ()
     approval: str = ""
     priority_now: float | None = None
-    """The priority of a job that waits to be claimed: it rises with the time."""
+    """The effective priority of a queued job, which rises as the job waits."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunView:
-    """A run, on whatever peer one asks. `occasion` is what a workflow was started for that starts by itself.
+    """A run. Any peer can return it. `occasion` is the trigger key of a run that started automatically.
 
-    `rerun_of` is the run that it repeats, `run_attempt` what `github.run_attempt` begins with. `limits` says by machine
-    which limits its submitter has reached there, so that it takes none of the run's jobs.
+    `rerun_of` is the original run of a rerun, and `run_attempt` is the initial value of `github.run_attempt`. `limits`
+    describes, by machine, the limits that the submitter has reached; those machines do not claim the run's jobs.
     """
 
     run: str
@@ -83,7 +83,7 @@ class RunView:
 
 @dataclass(frozen=True, slots=True)
 class RunsView:
-    """Runs, the newest first."""
+    """Runs, newest first."""
 
     runs: tuple[RunView, ...]
     schema: Literal["coterie.runs/1"] = "coterie.runs/1"
@@ -91,10 +91,12 @@ class RunsView:
 
 @dataclass(frozen=True, slots=True)
 class StepView:
-    """A step that has ended; `conclusion` is its outcome after `continue-on-error`. `summary` is markdown, None
-    where there is one that was not asked for."""
+    """A finished step. `conclusion` is its outcome after `continue-on-error` has been applied.
 
-    __module__ = "coterie.views"  # names its schema in /v1/openapi.json, for ever
+    `summary` is Markdown. It is null if the step has a summary that was not requested.
+    """
+
+    __module__ = "coterie.views"  # Determines the schema's name in /v1/openapi.json, and must never change.
 
     number: int
     name: str
@@ -109,7 +111,7 @@ class StepView:
 
 @dataclass(frozen=True, slots=True)
 class JobStepsView:
-    """The steps of a job that has ended; `missing` says why they cannot be had now."""
+    """The steps of a finished job. If they are currently unavailable, `missing` gives the reason."""
 
     id: str
     steps: tuple[StepView, ...]
@@ -118,7 +120,7 @@ class JobStepsView:
 
 @dataclass(frozen=True, slots=True)
 class RunStepsView:
-    """The outcomes of a run's steps, for the jobs that have ended."""
+    """The step results of a run's finished jobs."""
 
     jobs: tuple[JobStepsView, ...]
     schema: Literal["coterie.run-steps/1"] = "coterie.run-steps/1"
@@ -126,7 +128,7 @@ class RunStepsView:
 
 @dataclass(frozen=True, slots=True)
 class ArtifactView:
-    """Files that a run keeps, as a zip file; `id` is the `artifact-id` of its actions, `blob` the file's CID."""
+    """An artifact, stored as a zip file. `id` is the `artifact-id` that actions use, and `blob` is the file's CID."""
 
     name: str
     id: int
@@ -144,11 +146,12 @@ class ArtifactsView:
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A member of the coterie, as this peer sees it. `seen_s` is the age of its last sign of life, also over restarts.
+    """A member of the coterie, as seen by this peer.
 
-    `reached_at` is the address where it answered us last; none if it was always the other that connected.
-    `ahead_s` is how far its wall clock was ahead of ours when it last told of an event of its own, since we started.
-    `draining`: it finishes what it runs, and takes nothing new.
+    `seen_s` is the age of its last heartbeat, and persists across restarts. `reached_at` is the address at which this
+    peer last reached it, or null if all connections were inbound. `ahead_s` is how far its wall clock was ahead of this
+    peer's when it last announced an event that it wrote; it is reset when this daemon restarts. A `draining` member
+    finishes its running tasks and claims no new ones.
     """
 
     peer: str
@@ -168,7 +171,7 @@ class MemberView:
 
 @dataclass(frozen=True, slots=True)
 class SharedInvitationView:
-    """An invitation that was meant for `uses` machines and let in more, while the network was split. All stay."""
+    """An invitation for `uses` machines that admitted more during a network partition. All of them remain members."""
 
     uses: int
     members: tuple[str, ...]
@@ -176,7 +179,7 @@ class SharedInvitationView:
 
 @dataclass(frozen=True, slots=True)
 class FormerMemberView:
-    """A machine that was removed by the member `by`, or left by itself."""
+    """A machine that left the coterie, or was removed by the member `by`."""
 
     peer: str
     name: str
@@ -187,7 +190,7 @@ class FormerMemberView:
 
 @dataclass(frozen=True, slots=True)
 class MembersView:
-    """The coterie, the peer that answers first."""
+    """The members of the coterie, starting with the responding peer."""
 
     members: tuple[MemberView, ...]
     shared_invitations: tuple[SharedInvitationView, ...] = ()
@@ -197,7 +200,11 @@ class MembersView:
 
 @dataclass(frozen=True, slots=True)
 class ClockView:
-    """The Merkle clock of this peer; `digest` is the state's, `frontier` maps author to [seq, cid]."""
+    """This peer's Merkle clock. `digest` is the state digest, and `frontier` maps each author to [seq, cid].
+
+    `forgotten_until` is the pruning horizon, and `held_up_by` is the reason why pruning is blocked. `is_excerpt` is
+    true while this peer has only a partial snapshot of the history.
+    """
 
     coterie: str
     heads: tuple[str, ...]
@@ -207,19 +214,20 @@ class ClockView:
     pending: int
     bytes: int = 0
     forgotten_until: str | None = None
-    """Runs that ended before may be forgotten."""
+    """Runs that finished before this time may have been pruned."""
     held_up_by: str | None = None
-    """The reason why no more is forgotten, though there is something old."""
+    """The reason why old runs cannot be pruned."""
     is_excerpt: bool = False
-    """Are older events still on their way?"""
+    """Whether older events are still being synchronized."""
     schema: Literal["coterie.clock/1"] = "coterie.clock/1"
 
 
 @dataclass(frozen=True, slots=True)
 class IsolationView:
-    """The level of isolation of jobs; `level` is none where no job may run, and `refused` says why not better.
+    """The isolation level of jobs. `level` is `none` if no job may run.
 
-    `problem` and `remedy` are for the machine's owner; without a problem all is as the settings ask.
+    `refused` gives the reason why each stronger level is unavailable. `problem` and `remedy` are messages for the
+    machine's owner; `problem` is empty if the level satisfies the settings.
     """
 
     level: Literal["bwrap", "landlock", "host", "none"]
@@ -231,7 +239,7 @@ class IsolationView:
 
 @dataclass(frozen=True, slots=True)
 class KeptView:
-    """The space that this machine uses for another member."""
+    """The disk space that this machine uses on behalf of another member."""
 
     peer: str
     name: str
@@ -240,13 +248,18 @@ class KeptView:
 
 @dataclass(frozen=True, slots=True)
 class StatusView:
-    """The state of this daemon, for one screen. `approvals` are the runs that wait for one by this peer.
+    """A summary of the daemon's state.
 
-    `kept_for` has the members that take up room on this disk, the greatest first; each may have `kept_bytes_max`.
-    `found_bytes` were left here by an earlier version, and stay until the owner decides.
-    `tasks` counts those for workers, `workers` those that wait or work here; `duties` are done here for all members.
-    `dashboard` is the address of the page, while it is served; `twin` another machine that has this one's key.
-    `outdated` says which members need a newer release, and `old_runs` why old runs stay in the clock.
+    - `approvals`: the runs that are waiting for this peer's approval.
+    - `kept_for`: the disk usage of each member, largest first. `kept_bytes_max` is the per-member quota.
+    - `found_bytes`: the size of the data left by an earlier release, retained until the owner opts in to retention.
+    - `tasks`: the number of worker tasks by status. `workers` counts the idle and busy workers on this machine.
+    - `duties`: the singleton tasks that this machine holds.
+    - `dashboard`: the address of the dashboard, while it is being served.
+    - `twin`: another machine that uses this machine's key.
+    - `outdated`: a message for each member that needs a newer release.
+    - `old_runs`: the reason why history pruning is blocked.
+    - `is_excerpt`: whether older runs are still being synchronized.
     """
 
     peer: str
@@ -282,13 +295,13 @@ class StatusView:
     outdated: tuple[str, ...] = ()
     old_runs: str = ""
     is_excerpt: bool = False
-    """Is the machine new, and older runs are still on their way to it?"""
+    """Whether this machine joined recently and is still synchronizing older runs."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"
 
 
 @dataclass(frozen=True, slots=True)
 class VerifyView:
-    """The outcome of rebuilding derived state from the stored events. `problems` is empty when all is well."""
+    """The result of rebuilding the state from the stored events. `problems` is empty if verification succeeded."""
 
     events: int
     live_digest: str
@@ -299,7 +312,7 @@ class VerifyView:
 
 @dataclass(frozen=True, slots=True)
 class InviteView:
-    """A token, and what it allows. `long_token` is the same invitation for machines with the first release."""
+    """An invitation token and its permissions. `long_token` is the same invitation in the format of release 0.1.0."""
 
     token: str
     roles: tuple[str, ...]
@@ -312,9 +325,9 @@ class InviteView:
 
 @dataclass(frozen=True, slots=True)
 class ValueView:
-    """A secret or variable that is kept here; `environment` "" is every job's. The `value` of a secret is None.
+    """A secret or variable that is stored on this machine. The `value` of a secret is null.
 
-    Only runs of `repository` read it; where that is "", those of all.
+    An empty `environment` means all jobs, and an empty `repository` means all repositories.
     """
 
     name: str
@@ -326,7 +339,7 @@ class ValueView:
 
 @dataclass(frozen=True, slots=True)
 class ValuesView:
-    """The secrets, or the variables, that are kept here."""
+    """The secrets or the variables that are stored on this machine."""
 
     values: tuple[ValueView, ...]
     schema: Literal["coterie.values/1"] = "coterie.values/1"
@@ -334,8 +347,11 @@ class ValuesView:
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentView:
-    """The rules of a deployment environment: patterns of the branches and tags whose jobs may use it, and the peers of
-    which one has to approve them. They hold for runs of `repository`; where that is "", for those of all."""
+    """The protection rules of a deployment environment.
+
+    `branches` and `tags` are patterns for the refs whose jobs may use it. One of the `approvers` must approve each job.
+    The rules apply to runs of `repository`, or to all runs if that is empty.
+    """
 
     name: str
     repository: str
@@ -347,7 +363,7 @@ class EnvironmentView:
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentsView:
-    """The environments that have rules here."""
+    """The environments that have protection rules on this machine."""
 
     environments: tuple[EnvironmentView, ...]
     schema: Literal["coterie.environments/1"] = "coterie.environments/1"

@@ -58,14 +58,18 @@ def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFa
     step = next((step for step in steps if step.conclusion == "failure"), None)
     if step is None:
         return JobFailure(job)
-    located = [each for each in step.annotations if each.level == "error" and each.file]
+    located = [annotation for annotation in step.annotations if annotation.level == "error" and annotation.file]
     errors = (error for error in (*located, *find_errors(step)) if error.message)
     return JobFailure(job, step, next(errors, None))
 
 
 def find_errors(step: "StepView") -> "Sequence[Annotation]":
     """Return the step's error annotations, except those that only repeat its failure reason."""
-    return [each for each in step.annotations if each.level == "error" and each.message != step.reason]
+    return [
+        annotation
+        for annotation in step.annotations
+        if annotation.level == "error" and annotation.message != step.reason
+    ]
 
 
 def extract_step_output(run: "RunView", failure: JobFailure, log: Iterable[str]) -> list[str]:

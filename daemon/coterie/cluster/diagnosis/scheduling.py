@@ -17,55 +17,58 @@ from coterie_protocols.scheduling.task import TaskView
 from coterie_protocols.scheduling.workers import Tags, is_for_workers, tags_of
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
-TAKES_NONE: Final = "takes no jobs: see `coterie status` there"
+TAKES_NONE: Final = "is not accepting jobs: run `coterie status` on it"
 
 
 def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
-    """The reasons why the members that work do not run a task; empty if one of them may, or if none takes any task.
+    """Return why each member with the `work` role rejects a task.
 
-    Empty also for tasks for workers, which may come and go at any time.
+    The result is empty if some member may run the task, or if no member is accepting jobs at all. It is also empty for
+    worker tasks, because workers can connect at any time.
     """
     if is_for_workers(run):
         return ()
-    told = list[tuple[PeerId, str]]()
-    for peer, why in _refusal_by_each(spec, replica, run):
-        if not why and (replica.capacity.slots_of(peer) or replica.capacity.is_draining(peer)):
+    reasons = list[tuple[PeerId, str]]()
+    for peer, reason in _refusal_by_each(spec, replica, run):
+        if not reason and (replica.capacity.slots_of(peer) or replica.capacity.is_draining(peer)):
             return ()
-        told.append((peer, why or TAKES_NONE))
-    return _group_obstacles(told) if any(why != TAKES_NONE for _, why in told) else ()
+        reasons.append((peer, reason or TAKES_NONE))
+    return _group_obstacles(reasons) if any(reason != TAKES_NONE for _, reason in reasons) else ()
 
 
 def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, int]) -> tuple[ObstacleView, ...]:
     """Return what prevents each machine from running a task. `free` maps peers to their free slots."""
     spec = run.specs.get(task)
-    if spec is None:  # a job of a run that one machine takes as a whole
+    if spec is None:  # The job belongs to a run that is claimed as a single task.
         return ()
-    told = _refusal_by_each(spec, replica, run)
-    return _group_obstacles((peer, why or _obstacle(replica, peer, free.get(peer, 0))) for peer, why in told)
+    reasons = _refusal_by_each(spec, replica, run)
+    return _group_obstacles((peer, reason or _obstacle(replica, peer, free.get(peer, 0))) for peer, reason in reasons)
 
 
 def _obstacle(replica: Replica, peer: PeerId, free: int) -> str:
-    """The reason why a machine that may run a job does not."""
+    """Return why an eligible machine cannot run a job now, or an empty string if it can."""
     if not replica.members.is_online(peer):
-        return "is away"
+        return "is offline"
     slots = replica.capacity.slots_of(peer)
     if not slots:
-        return "takes no jobs"
-    return "" if free > 0 else f"all its slots are taken: {slots}"
+        return "is not accepting jobs"
+    return "" if free > 0 else f"has no free slots ({slots} in use)"
 
 
-def _group_obstacles(told: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
-    """Puts those together of whom the same is told."""
-    alike = dict[str, list[PeerId]]()
-    for peer, why in told:
-        alike.setdefault(why, []).append(peer)
-    return tuple(ObstacleView(why, tuple(peers[:NAMES_MAX]), len(peers)) for why, peers in alike.items())
+def _group_obstacles(reasons: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleView, ...]:
+    """Group the peers by reason."""
+    peers_by_reason = dict[str, list[PeerId]]()
+    for peer, reason in reasons:
+        peers_by_reason.setdefault(reason, []).append(peer)
+    return tuple(
+        ObstacleView(reason, tuple(peers[:NAMES_MAX]), len(peers)) for reason, peers in peers_by_reason.items()
+    )
 
 
 def _refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
-    """Each member that works, with why it may not run a task; empty for one that may."""
+    """Yield each member with the `work` role and its reason for rejecting the task, which is empty if it has none."""
     if gate_of(spec) is not None:
-        spec = replace(spec, labels=())  # they name approvers; those of the job come with the approval
+        spec = replace(spec, labels=())  # These labels name the approvers; the job's own labels apply after approval.
     facts = replica.capacity.facts_of(run, spec)
     return ((peer, _refusal_by(peer, spec, facts, replica, run)) for peer in replica.members.with_role("work"))
 
@@ -73,28 +76,28 @@ def _refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tup
 def _refusal_by(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     capacity = replica.capacity
-    lacking = [label for label in spec.labels if not capacity.offers(peer, [label])]
-    if lacking:
-        heard = peer == replica.me or replica.members.status(peer).version is not None
-        return f"{'does not offer' if heard else 'is away, and joined without'} {', '.join(lacking)}"
-    why = capacity.policy_rejection(peer, facts)
-    full = capacity.limits_at(peer, run.submission.header.author, DISK)
-    return f"policy: {why}" if why else limits_in_words(full)
+    missing_labels = [label for label in spec.labels if not capacity.offers(peer, [label])]
+    if missing_labels:
+        has_status = peer == replica.me or replica.members.status(peer).version is not None
+        return f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
+    reason = capacity.policy_rejection(peer, facts)
+    reached_limits = capacity.limits_at(peer, run.submission.header.author, DISK)
+    return f"policy: {reason}" if reason else limits_in_words(reached_limits)
 
 
 def limits_in_words(reached: Iterable[MemberUsage]) -> str:
-    """The limits that a member has reached on a machine; empty where there are none."""
+    """Format the limits that a member has reached on a machine. Return an empty string if there are none."""
     return ", ".join(map(_limit_in_words, reached))
 
 
 def _limit_in_words(reached: MemberUsage) -> str:
     if reached.limit == DISK:
-        return f"{size_text(reached.used)} of the {size_text(reached.most)} that it keeps for one member are used"
-    return f"{reached.used:,} tasks are {reached.limit}, and one member may have {reached.most:,}"
+        return f"{size_text(reached.used)} of the per-member disk quota of {size_text(reached.most)} is used"
+    return f"{reached.used:,} tasks are {reached.limit}, and the per-member limit is {reached.most:,}"
 
 
 def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool = False) -> str:
-    """Says why an open task is not claimed, as far as this peer can tell."""
+    """Explain why an open task has not been claimed, based on this peer's state."""
     if not view.ready:
         return ""
     assert run.submission is not None, "only submitted runs are shown"
@@ -102,61 +105,64 @@ def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool =
         return _worker_awaited(tags, view, replica, run)
     workers = replica.members.with_role("work")
     if not workers:
-        return "no member of the coterie may work: invite one with the role `work`"
+        return "no member has the `work` role: invite a machine with that role"
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         return f"no member offers the labels {', '.join(view.spec.labels)}"
     if is_refused:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
-    willing = [peer for peer, why in _refusal_by_each(view.spec, replica, run) if not why]
-    return _why_they_wait(willing, replica, run)
+    eligible = [peer for peer, reason in _refusal_by_each(view.spec, replica, run) if not reason]
+    return _why_they_wait(eligible, replica, run)
 
 
-def _why_they_wait(willing: Sequence[PeerId], replica: Replica, run: Run) -> str:
-    """Says why none of the members that may run a task has begun it; empty where one is about to."""
+def _why_they_wait(eligible: Sequence[PeerId], replica: Replica, run: Run) -> str:
+    """Explain why no eligible member has claimed a task. Return an empty string if one is about to."""
     capacity, name_of = replica.capacity, replica.members.name_of
-    taking = [peer for peer in willing if capacity.slots_of(peer)]
-    if not taking:
-        draining = [name_of(peer) for peer in willing if capacity.is_draining(peer)]
+    accepting = [peer for peer in eligible if capacity.slots_of(peer)]
+    if not accepting:
+        draining = [name_of(peer) for peer in eligible if capacity.is_draining(peer)]
         if draining:
-            return f"{listed(draining)} could run it, but takes nothing new: see `coterie status` there"
-        return "no fitting member takes jobs: see `coterie status` on each"
-    here = [peer for peer in taking if replica.members.is_online(peer)]
-    busy = _why_busy(here, replica, run) if here else "the members that may run it are away"
-    away = [name_of(peer) for peer in taking if peer not in here] if busy else []
-    return f"{busy}{'; away' if here else ''}: {listed(away)}" if away else busy
+            return f"{listed(draining)} could run it, but is draining: run `coterie status` there"
+        return "no eligible member is accepting jobs: run `coterie status` on each"
+    online = [peer for peer in accepting if replica.members.is_online(peer)]
+    reason = _why_busy(online, replica, run) if online else "all eligible members are offline"
+    offline = [name_of(peer) for peer in accepting if peer not in online] if reason else []
+    return f"{reason}{'; offline' if online else ''}: {listed(offline)}" if offline else reason
 
 
-def _why_busy(here: Sequence[PeerId], replica: Replica, run: Run) -> str:
-    """Says why these members, which are there, take no more now."""
+def _why_busy(online: Sequence[PeerId], replica: Replica, run: Run) -> str:
+    """Explain why the given online members cannot claim another task now."""
     assert run.submission is not None, "only submitted runs are shown"
     capacity, submission = replica.capacity, run.submission
     if capacity.is_blocked_by_isolation(at_most_once=submission.op.care != "normal"):
-        return "starts only while another member is in reach"
+        return "can start only while another member is reachable"
     slots = capacity.free_slots()
-    free = [peer for peer in here if slots.get(peer, 0) > 0]
+    free = [peer for peer in online if slots.get(peer, 0) > 0]
     if not free:
-        whose = replica.members.name_of(here[0]) if len(here) == 1 else f"the {len(here)} fitting members"
-        return f"all slots of {whose} are taken"
+        machines = replica.members.name_of(online[0]) if len(online) == 1 else f"the {len(online)} eligible members"
+        return f"no free slots on {machines}"
     if all(capacity.limits_at(peer, submission.header.author, RUNNING) for peer in free):
-        return "the machines with free slots already run as many tasks of this submitter as they allow"
+        return "the submitter has reached its limit of running tasks on every machine with a free slot"
     if (reason := capacity.ineligibility(run.id)) is not None:
-        return f"another member has to run it: {reason}"
+        return f"another member must run it: {reason}"
     return ""
 
 
 def _worker_awaited(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
-    """Names the worker that a task waits for."""
+    """Explain which worker a task is waiting for."""
     capacity, name_of = replica.capacity, replica.members.name_of
-    here = replica.members.online
-    fitting = [peer for peer in here if capacity.has_worker(peer, tags, free=True)]
+    online = replica.members.online
+    matching = [peer for peer in online if capacity.has_worker(peer, tags, free=True)]
     facts = capacity.facts_of(run, view.spec)
-    refused = {peer: why for peer in fitting if (why := capacity.policy_rejection(peer, facts))}
-    if fitting and len(refused) < len(fitting):
-        free = [name_of(peer) for peer in fitting if peer not in refused]
-        return f"waits to be claimed by a worker on {listed(free)}"
-    if refused:
-        return "; ".join(f"{name_of(peer)} has a worker, and a policy: {why}" for peer, why in refused.items())
-    if busy := [name_of(peer) for peer in here if capacity.has_worker(peer, tags)]:
-        return f"waits for a worker: those on {listed(busy)} are busy"
-    wanted = "".join(f" --tag {tag}" for tag in sorted(tags))
-    return f"waits for a worker, and there is none: coterie task next --wait{wanted}"
+    rejections = {peer: reason for peer in matching if (reason := capacity.policy_rejection(peer, facts))}
+    if matching and len(rejections) < len(matching):
+        free = [name_of(peer) for peer in matching if peer not in rejections]
+        return f"waiting to be claimed by a worker on {listed(free)}"
+    if rejections:
+        return "; ".join(
+            f"{name_of(peer)} has a worker, but its policy rejects the task: {reason}"
+            for peer, reason in rejections.items()
+        )
+    if busy := [name_of(peer) for peer in online if capacity.has_worker(peer, tags)]:
+        return f"waiting for a worker: the workers on {listed(busy)} are busy"
+    tag_options = "".join(f" --tag {tag}" for tag in sorted(tags))
+    return f"waiting for a worker, but none is connected: coterie task next --wait{tag_options}"

@@ -33,10 +33,10 @@ def explain_waiting(job: "JobDocument", jobs: "Sequence[JobDocument]", names: Ma
     if rejections := describe_rejections(job, names):
         return "\n".join(("no member may run it:", *rejections))
     if job["status"] != "waiting":
-        return job["reason"] or "is about to be claimed"
+        return job["reason"] or "about to be claimed"
     if unfinished := [other for other in _find_dependencies(job, jobs) if other["ended_at"] is None]:
-        return f"waits for {_format_jobs(unfinished)}"
-    return job["reason"] or "waits for the jobs that it needs"
+        return f"waiting for {_format_jobs(unfinished)}"
+    return job["reason"] or "waiting for its dependencies"
 
 
 def explain_skipped(job: "JobDocument", jobs: "Sequence[JobDocument]") -> str:
@@ -44,7 +44,11 @@ def explain_skipped(job: "JobDocument", jobs: "Sequence[JobDocument]") -> str:
     if job["reason"]:
         return job["reason"]
     unsuccessful = [other for other in _find_dependencies(job, jobs) if other["status"] in UNSUCCESSFUL]
-    return f"its needs did not succeed: {_format_jobs(unsuccessful)}" if unsuccessful else "its `if` was false"
+    return (
+        f"its dependencies did not succeed: {_format_jobs(unsuccessful)}"
+        if unsuccessful
+        else "its `if` condition was false"
+    )
 
 
 def describe_rejections(job: "JobDocument", names: Mapping[str, str]) -> list[str]:

@@ -1,1 +1,1 @@
-"""Removes members and changes their roles for the user, and tells what a removed one still knows."""
+"""Membership administration: invitations, removals, role changes, and the secrets that removed members could read."""

@@ -1,4 +1,4 @@
-"""Makes invitations: a certificate, and the tokens that carry it to a newcomer."""
+"""Creates invitations: a signed certificate, and the tokens that deliver it to the joining peer."""
 
 import secrets
 from collections.abc import Iterable, Sequence
@@ -34,7 +34,7 @@ from coterie_protocols.replica.replica import Replica
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """The rights that an invitation gives; `expires_ms` is Unix time."""
+    """The permissions and limits of an invitation. `expires_ms` is a Unix time."""
 
     roles: tuple[Role, ...]
     labels: tuple[str, ...]
@@ -43,14 +43,14 @@ class Terms:
 
 
 def make_invitation(
-    key: SigningKey, replica: Replica, terms: Terms, contacts: Sequence[MemberContact], newcomer: str = ""
+    key: SigningKey, replica: Replica, terms: Terms, contacts: Sequence[MemberContact], invitee: str = ""
 ) -> InviteView:
-    """A new invitation by the admin that invites with `key`; `newcomer` is the name of the machine that it is for.
+    """Create an invitation signed with the admin's `key`. `invitee` is the name of the machine that it is for.
 
-    Raises UserError where nobody could use it.
+    Raise UserError if the resulting tokens cannot be parsed, for example because they are too long.
     """
     secret = secrets.token_bytes(SECRET_BYTES)
-    expires_ms = -(-terms.expires_ms // 1000) * 1000  # a short token has whole seconds
+    expires_ms = -(-terms.expires_ms // 1000) * 1000  # Round up: short tokens store whole seconds.
     certificate = issue_certificate(
         key,
         coterie=replica.coterie.id,
@@ -62,26 +62,28 @@ def make_invitation(
     )
     lineage = replica.coterie.inviting_lineage()
     entry = IssuerEntry(lineage[-1].cid, lineage[-1].header.lamport)
-    own = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
+    local_addresses = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
     name, group_secret = replica.coterie.name, replica.coterie.group_secret
-    short = shortened(Invitation(certificate, secret, entry, name, tuple(contacts), newcomer, group_secret))
-    token = invitation_to_text(short)
-    long_token = token_to_text(LongToken(lineage, certificate, invite_key(secret).seed, own))
+    short_invitation = shortened(Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret))
+    token = invitation_to_text(short_invitation)
+    long_token = token_to_text(LongToken(lineage, certificate, invite_key(secret).seed, local_addresses))
     try:
         invitation_from_text_untrusted(token)
         token_from_text_untrusted(long_token)
     except BadMessage as error:
-        raise UserError(f"nobody could use this invitation: {error}", "use fewer or shorter labels") from None
+        raise UserError(f"the invitation would be invalid: {error}", "use fewer or shorter labels") from None
     return InviteView(token, terms.roles, terms.labels, terms.uses, rfc3339(expires_ms), long_token)
 
 
-def contacts_of(own: PeerId, addresses: Iterable[str], others: Iterable[KnownPeer]) -> tuple[MemberContact, ...]:
-    """The addresses by which a newcomer can find this peer and other members, the most useful first.
+def contacts_of(local_peer: PeerId, addresses: Iterable[str], others: Iterable[KnownPeer]) -> tuple[MemberContact, ...]:
+    """Return the addresses at which a joining peer can reach this peer and other members, in order of preference.
 
-    A second member comes before our further addresses, since we may be away when the newcomer comes. What leads through
-    a relay is long, and comes last.
+    A second member comes before this peer's additional addresses, because this peer may be offline when the invitation
+    is used. Relay addresses are long, so they come last.
     """
-    ours = [MemberContact(own, address) for address in addresses]
-    theirs = [MemberContact(known.peer, known.addresses[0].address) for known in others if known.addresses]
-    ordered = [*ours[:1], *theirs[:1], *ours[1:], *theirs[1:]]
+    local_contacts = [MemberContact(local_peer, address) for address in addresses]
+    remote_contacts = [
+        MemberContact(known_peer.peer, known_peer.addresses[0].address) for known_peer in others if known_peer.addresses
+    ]
+    ordered = [*local_contacts[:1], *remote_contacts[:1], *local_contacts[1:], *remote_contacts[1:]]
     return tuple(sorted(ordered, key=lambda contact: CIRCUIT in contact.address))

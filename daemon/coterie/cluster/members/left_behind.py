@@ -1,4 +1,4 @@
-"""Names the members that the others wait for, or that need a newer release, and says what helps."""
+"""Describes the members that block history pruning or need a newer release, and how to fix that."""
 
 import shlex
 from typing import Final
@@ -12,38 +12,43 @@ DATE_CHARS: Final = len("2026-12-23")
 
 
 def hindrance(replica: Replica) -> str | None:
-    """What keeps this machine from letting old runs go; None without anything."""
-    found = replica.log.pruning_blocker()
-    if found is None:
+    """Describe what prevents this machine from pruning old runs. Return None if nothing does."""
+    blocker = replica.log.pruning_blocker()
+    if blocker is None:
         return None
-    member = found.member
+    member = blocker.member
     name = "a member" if member is None else replica.members.name_of(member)
-    match found.why:
+    match blocker.why:
         case "away":
-            assert member is not None, "somebody is away"
-            since = f" since {rfc3339(found.since_ms)[:DATE_CHARS]}" if found.since_ms else ""
-            away = f"been away{since}, and may know more runs: start it"
-            behind = f"not caught up{since}: look at its log"
-            told = behind if replica.members.is_alive(member) else away
-            return f"{name} has {told}, or `coterie peer remove {shlex.quote(name)}`; after a year they go anyway"
+            assert member is not None, "an offline blocker always names a member"
+            since = f" since {rfc3339(blocker.since_ms)[:DATE_CHARS]}" if blocker.since_ms else ""
+            offline = f"been offline{since} and may hold runs that others lack: start it"
+            lagging = f"not caught up{since}: check its log"
+            problem = lagging if replica.members.is_alive(member) else offline
+            return (
+                f"{name} has {problem}, or run `coterie peer remove {shlex.quote(name)}`; pruning resumes after a "
+                "year regardless"
+            )
         case "release":
-            return f"{name} runs an older release of Coterie, which needs them: update it"
+            return f"{name} runs an older release of Coterie that needs the full history: upgrade it"
         case "fork":
-            return f"two machines wrote as {name} lately"
+            return f"two machines recently wrote events with the key of {name}"
         case "runs":
-            return "too many old runs go on or are kept"
+            return "too many old runs are unfinished or pinned"
 
 
 def outdated(replica: Replica) -> dict[PeerId, str]:
-    """The members whose release harms them or others now, each with a sentence about that."""
+    """Return a message for each member whose outdated release currently causes a problem."""
     members = replica.members
     versions = {peer: version for peer in sorted(members) if (version := members.status(peer).version) is not None}
-    found: dict[PeerId, str] = {}
+    messages: dict[PeerId, str] = {}
     for member in (member for member, version in versions.items() if version < HEEDS_CHECKPOINTS):
         name = replica.members.name_of(member)
         if replica.log.is_pruned:
-            found[member] = f"{name} gets no runs: its release of Coterie needs those that the others have forgotten"
+            messages[member] = (
+                f"{name} receives no runs: its release of Coterie needs history that the other members have pruned"
+            )
         elif versions[member] < HEEDS_REMOVALS and (authors := replica.log.invalidated_authors()):
-            writing = map(members.name_of, authors)
-            found[member] = f"{name} passes on what {' and '.join(writing)} wrote after being removed"
-    return found
+            author_names = map(members.name_of, authors)
+            messages[member] = f"{name} forwards events that {' and '.join(author_names)} wrote after being removed"
+    return messages

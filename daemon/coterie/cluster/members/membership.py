@@ -1,4 +1,4 @@
-"""Removes members, changes their roles, names heirs, lets machines drain, and makes recovery keys, as the user asks."""
+"""Membership commands: removal, role changes, successors, draining and recovery keys."""
 
 import secrets
 from collections.abc import Callable, Collection, Sequence
@@ -38,17 +38,17 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.workers import is_duty
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
-"""Makes a token, by roles, labels, uses, validity in seconds, and the newcomer's name."""
+"""Creates an invitation from roles, labels, number of uses, validity in seconds, and the invitee's name."""
 REPLACED_WITHIN_S: Final = 7 * 86_400.0
 HEEDED_S_MAX: Final = 10.0
-"""The time for a member to show that it heeds an admin."""
+"""How long to wait for a member to acknowledge a drain request."""
 ID_CHARS_MIN = 6
-"""The end of a peer's id names it from so many characters on."""
+"""The minimum length of a suffix that identifies a peer ID."""
 
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """Speaks for the peer whose key is `key`."""
+    """Executes membership commands on behalf of the local peer, whose signing key is `key`."""
 
     peer: Peer
     blobs: Blobs
@@ -62,134 +62,146 @@ class Membership:
         return self.peer.replica
 
     async def remove(self, name: str, since: str, reason: str) -> RemovalView:
-        """Removes a member; from the event or run `since` on nothing of it counts. Raises UserError."""
+        """Remove a member, invalidating its events from the event or run `since` onward. May raise UserError."""
         member = self._find(name, also_former=bool(since))
         if member == self._replica.me:
-            raise UserError("this is the machine itself", "to go: coterie leave")
-        called = self._replica.members.name_of(member)
+            raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
+        member_name = self._replica.members.name_of(member)
         await self.peer.remove(member, self._event(since, member) if since else None, reason)
         names = {peer: self._replica.members.name_of(peer) for peer in self._replica.log.frontier}
-        places = await sealed_in(self._replica)
+        sealed_blobs = await sealed_in(self._replica)
         readable, unnamed = await trio.to_thread.run_sync(
-            readable_secrets, member, places, self.blobs, self.key, names, abandon_on_cancel=True
+            readable_secrets, member, sealed_blobs, self.blobs, self.key, names, abandon_on_cancel=True
         )
-        return RemovalView(member, called, readable, unnamed, self._unaware())
+        return RemovalView(member, member_name, readable, unnamed, self._unaware())
 
     async def replace(self, name: str, since: str, reason: str) -> ReplacementView:
-        """Removes a member, and invites another machine to its place. Raises UserError."""
+        """Remove a member, and invite a replacement with the same name, roles and labels. May raise UserError."""
         member = self._find(name)
-        known, called = self._replica.members[member], self._replica.members.name_of(member)
+        record, member_name = self._replica.members[member], self._replica.members.name_of(member)
         labels = self._replica.members.invited_labels(member)
-        invited = self.invite(tuple(sorted(known.roles)), labels, 1, REPLACED_WITHIN_S, called)
-        removal = await self.remove(member, since, reason or "another machine takes its place")
-        return ReplacementView(invited.token, invited.expires_at, removal)
+        invitation = self.invite(tuple(sorted(record.roles)), labels, 1, REPLACED_WITHIN_S, member_name)
+        removal = await self.remove(member, since, reason or "replaced by another machine")
+        return ReplacementView(invitation.token, invitation.expires_at, removal)
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
-        """Gives a member these roles and no others. Raises UserError."""
+        """Replace the roles of a member. May raise UserError."""
         member = self._find(name)
         await self.peer.set_roles(member, frozenset(roles))
-        now = self._replica.members[member].roles
-        invites = "admin" in now and (
+        current_roles = self._replica.members[member].roles
+        can_invite = "admin" in current_roles and (
             self._replica.coterie.accepts_invitations_of(member) or self._replica.coterie.inviting_key() is not None
         )
-        return RolesView(member, self._replica.members.name_of(member), tuple(sorted(now)), invites, self._unaware())
+        return RolesView(
+            member, self._replica.members.name_of(member), tuple(sorted(current_roles)), can_invite, self._unaware()
+        )
 
     async def name_heir(self, name: str) -> HeirView:
-        """Names the admin that comes right behind this one. Raises UserError."""
+        """Rank another admin directly after this one. May raise UserError."""
         member = self._find(name)
         await self.peer.name_heir(member)
         return HeirView(member, self._replica.members.name_of(member))
 
     def warning(self) -> str:
-        """Warns of a machine with the same key, as each command here should."""
+        """Return the warning that every command shows while another machine uses this key, or an empty string."""
         if not (machine := self._replica.local.duplicate_identity):
             return ""
-        return f"another machine has the key of this one: {machine}; both take nothing new. {TWIN_HINT}"
+        return f"another machine is using this machine's key: {machine}; neither claims new tasks. {TWIN_HINT}"
 
     async def drain(self, name: str, on: bool, keep: bool) -> DrainView:
-        """Has a member, or with "" this machine, take nothing new, or work again. Raises UserError."""
+        """Start or stop draining a member, or this machine if `name` is empty. May raise UserError."""
         member = self._find(name) if name else self._replica.me
         with self.peer.changes.watch() as changes, trio.move_on_after(HEEDED_S_MAX):
             await self.peer.drain(member, on=on, keep=keep)
             while self._replica.capacity.is_draining(member) != on:
                 await anext(changes)
         if self._replica.capacity.is_draining(member) != on:
-            called = self._replica.members.name_of(member)
-            raise TryLater(f"{called} does not heed this: it may run an older release", "see: coterie peer list")
+            member_name = self._replica.members.name_of(member)
+            raise TryLater(
+                f"{member_name} did not acknowledge the request: it may be running an older release",
+                "see: coterie peer list",
+            )
         return self.held_by(member)
 
     def held_by(self, name: str) -> DrainView:
-        """Lists what a member, or with "" this machine, has claimed and not ended yet."""
+        """Return the drain state and unfinished claims of a member, or of this machine if `name` is empty."""
         member = self._find(name) if name else self._replica.me
         held = tuple(
             HeldTaskView(run.id, run.submission.op.workflow, task)
             for run in self._replica.runs.unfinished
             if run.submission is not None and not is_duty(run.submission.op)
             for task in run.specs
-            if (standing := self._replica.runs.task_state(run, task)).phase == "claimed"
-            and standing.claim is not None
-            and standing.claim.author == member
+            if (state := self._replica.runs.task_state(run, task)).phase == "claimed"
+            and state.claim is not None
+            and state.claim.author == member
         )
-        drains = self._replica.capacity.is_draining(member)
-        return DrainView(member, self._replica.members.name_of(member), drains, held)
+        is_draining = self._replica.capacity.is_draining(member)
+        return DrainView(member, self._replica.members.name_of(member), is_draining, held)
 
     async def make_recovery_key(self) -> RecoveryView:
-        """Makes an invitation for the day when all admins are lost. Raises UserError."""
+        """Create an invitation that restores admin access if all admins are lost. May raise UserError."""
         secret = secrets.token_bytes(SECRET_BYTES)
         await self.peer.make_recovery_key(invite_key(secret).peer_id)
         key, entry = self._replica.coterie.inviting_key(), self._replica.coterie.inviting_lineage()[-1]
-        assert key is not None, "the replica refuses it to those who cannot invite"
-        place = IssuerEntry(entry.cid, entry.header.lamport)
+        assert key is not None, "the replica rejects recovery keys from peers that cannot invite"
+        issuer = IssuerEntry(entry.cid, entry.header.lamport)
         name = self._replica.coterie.name
-        return RecoveryView(invitation_to_text(recovery_invitation(key, self._replica.coterie.id, place, secret, name)))
+        return RecoveryView(
+            invitation_to_text(recovery_invitation(key, self._replica.coterie.id, issuer, secret, name))
+        )
 
     async def leave(self, reason: str) -> LeavingView:
-        """Ends this machine's own membership; `go` is to follow. Raises UserError."""
+        """Remove this machine from the coterie. The caller must then call `shut_down`. May raise UserError."""
         await self.peer.remove(self._replica.me, None, reason)
         return LeavingView(self._replica.coterie.name, str(self.data_dir))
 
     async def go(self) -> None:
-        """Ends the daemon's work, now that the user has the answer."""
+        """Stop participating in the coterie. Call this after the response to `leave` has been sent."""
         self.peer.removed.set()
 
     def _find(self, text: str, *, also_former: bool = False) -> PeerId:
-        """A member by its name, its id, or the end of that."""
+        """Find a member by name, ID or ID suffix."""
         members, former = self._replica.members, self._replica.members.former
-        found = self._called(text, (*members, *(former if also_former else ())))
-        if len(found) == 1:
-            return found[0]
-        if found:
-            raise NotFound(f"{len(found)} members are called {text!r}", f"give the id of one: {' or '.join(found)}")
-        if gone := self._called(text, tuple(former)):
-            last = max((former[peer] for peer in gone), key=lambda each: each.time_ms)
-            how = "it left" if last.by == last.member.peer else f"{self._replica.members.name_of(last.by)} removed it"
-            raise NotFound(f"{text} is no member any more: {how}", "see: coterie peer list --all")
-        raise NotFound(f"no member is called {text!r}", "see: coterie peer list")
+        matches = self._called(text, (*members, *(former if also_former else ())))
+        if len(matches) == 1:
+            return matches[0]
+        if matches:
+            raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
+        if former_matches := self._called(text, tuple(former)):
+            last = max((former[peer] for peer in former_matches), key=lambda removal: removal.time_ms)
+            cause = (
+                "it left"
+                if last.by == last.member.peer
+                else f"it was removed by {self._replica.members.name_of(last.by)}"
+            )
+            raise NotFound(f"{text} is no longer a member: {cause}", "see: coterie peer list --all")
+        raise NotFound(f"member {text!r} not found", "see: coterie peer list")
 
-    def _called(self, text: str, among: Sequence[PeerId]) -> list[PeerId]:
-        ending = text.removeprefix("…")
-        return [peer for peer in among if text in (peer, self._replica.members.name_of(peer))] or [
-            peer for peer in among if len(ending) >= ID_CHARS_MIN and peer.endswith(ending)
+    def _called(self, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
+        suffix = text.removeprefix("…")
+        return [peer for peer in candidates if text in (peer, self._replica.members.name_of(peer))] or [
+            peer for peer in candidates if len(suffix) >= ID_CHARS_MIN and peer.endswith(suffix)
         ]
 
     def _event(self, text: str, member: PeerId) -> Cid:
-        """The event of that id; or of a run, the first one by the member."""
+        """Resolve an event ID, or resolve a run ID to the member's first event in that run."""
         try:
             return event_cid_from_text_untrusted(text)
         except BadMessage:
             runs = self._replica.runs.find(text)
         if len(runs) != 1:
-            raise NotFound(f"no event or run {text!r}", "see: coterie workflow list")
+            raise NotFound(f"event or run {text!r} not found", "see: coterie workflow list")
         run = runs[0]
         submitted = [run.submission.header] if run.submission is not None else []
         claimed = [claim.header for task in run.specs for claim in run.claims(task)]
-        mine = [header for header in (*submitted, *claimed) if header.author == member]
-        if not mine:
+        member_headers = [header for header in (*submitted, *claimed) if header.author == member]
+        if not member_headers:
             raise NotFound(
-                f"{self._replica.members.name_of(member)} had no part in the run {run.id}", "name another one"
+                f"{self._replica.members.name_of(member)} did not submit or claim anything in run {run.id}",
+                "specify another run",
             )
-        return min(mine, key=lambda header: header.seq).cid
+        return min(member_headers, key=lambda header: header.seq).cid
 
     def _unaware(self) -> tuple[str, ...]:
-        """The names of the members that will not heed this."""
+        """Return the names of the members whose release ignores removals and role changes."""
         return tuple(sorted(self._replica.members.name_of(peer) for peer in self.older_releases.members()))

@@ -1,4 +1,4 @@
-"""Remembers which members run a release that heeds no admin, also while they are off, and over restarts."""
+"""Tracks the members whose release ignores admin actions, even while they are offline and across restarts."""
 
 from typing import Final
 
@@ -16,7 +16,7 @@ NOTE: Final = "older-releases"
 
 
 class OlderReleases:
-    """What the members said of themselves when they were last heard, by this daemon or one before it."""
+    """Persists which members reported an old protocol version when they were last seen."""
 
     def __init__(self, peer: Peer, store: Store) -> None:
         self._peer = peer
@@ -24,7 +24,7 @@ class OlderReleases:
         self._kept = frozenset(map(PeerId, (store.noted(NOTE) or "").split()))
 
     def members(self) -> frozenset[PeerId]:
-        """Those of the members that are known to run one."""
+        """Return the members that are known to run an old release."""
         members = self._peer.replica.members
         versions = {peer: members.status(peer).version for peer in members}
         return frozenset(
@@ -34,14 +34,14 @@ class OlderReleases:
         )
 
     async def run(self) -> None:
-        """Keeps up with what members say, and logs which of them need an update, until cancelled."""
-        told = set[PeerId]()
+        """Track the members' versions, and log those that need an upgrade, until cancelled."""
+        logged = set[PeerId]()
         with self._peer.changes.watch() as changes:
             while True:
-                found = outdated(self._peer.replica)
-                for member in found.keys() - told:
-                    log.warning(found[member], peer=member, hint="install a newer release of Coterie there")
-                told = set(found)
+                messages = outdated(self._peer.replica)
+                for member in messages.keys() - logged:
+                    log.warning(messages[member], peer=member, hint="upgrade Coterie on that machine")
+                logged = set(messages)
                 if (members := self.members()) != self._kept:
                     self._kept = members
                     self._store.note(NOTE, " ".join(sorted(members)))

@@ -1,6 +1,6 @@
-"""Finds the secrets that a member could read: those of runs and registered workflows that were sealed for it too.
+"""Finds the secrets that a member could read, because a run or registered workflow sealed them for it.
 
-Names are sealed together with values, so they are told where this machine is among the readers as well.
+Names are encrypted along with the values, so a secret can be named only if this machine is also a recipient.
 """
 
 import json
@@ -20,45 +20,51 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.sealing import NotSealedForUs, open_sealed_untrusted, recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
-"""The newest runs that are looked at: some seconds of work."""
+"""The number of recent runs to inspect. Reading this many takes a few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sealed:
-    """A blob that may hold secrets, and who sealed them."""
+    """A blob that may contain secrets, and the peer that sealed them."""
 
     blob: Cid
     author: PeerId
 
 
 async def sealed_in(replica: Replica) -> list[Sealed]:
-    """The plans of the newest runs, and all registered workflows."""
-    found = [Sealed(each.op.workflow, each.header.author) for each in replica.coterie.registrations.values()]
+    """Return the blobs of all registered workflows and the plans of recent runs."""
+    sealed_blobs = [
+        Sealed(registration.op.workflow, registration.header.author)
+        for registration in replica.coterie.registrations.values()
+    ]
     for run in islice(reversed(replica.runs.all), BLOBS_READ_MAX):
-        await trio.lowlevel.checkpoint()  # the records of an old run may have to be read
+        await trio.lowlevel.checkpoint()  # The records of an old run may have to be loaded from disk.
         if run.submission is not None:
-            found.append(Sealed(run.submission.op.plan, run.submission.header.author))
-    return found
+            sealed_blobs.append(Sealed(run.submission.op.plan, run.submission.header.author))
+    return sealed_blobs
 
 
 def readable_secrets(
-    member: PeerId, places: Iterable[Sealed], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
+    member: PeerId, sealed_blobs: Iterable[Sealed], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
 ) -> tuple[tuple[ReadableSecretView, ...], int]:
-    """The secrets that `member` could read, and the number of places whose secrets the holder of `key` cannot name."""
-    found: dict[tuple[str, str], set[str]] = {}
+    """Return the secrets that `member` could read, and the number of its blobs that `key` cannot decrypt."""
+    authors_by_secret: dict[tuple[str, str], set[str]] = {}
     unnamed = 0
-    for place in places:
-        sealed = _sealed_text(blobs, place.blob)
+    for sealed_blob in sealed_blobs:
+        sealed = _sealed_text(blobs, sealed_blob.blob)
         try:
             if not sealed or member not in recipients_untrusted(sealed):
                 continue
-            for each in _names_in(sealed, place.author, key):
-                found.setdefault(each, set()).add(names.get(place.author, place.author))
+            for secret in _names_in(sealed, sealed_blob.author, key):
+                authors_by_secret.setdefault(secret, set()).add(names.get(sealed_blob.author, sealed_blob.author))
         except NotSealedForUs:
             unnamed += 1
         except BadMessage:
-            continue  # what no machine can open, nobody has read
-    views = tuple(ReadableSecretView(name, scope, tuple(sorted(of))) for (name, scope), of in sorted(found.items()))
+            continue  # The data is malformed, so no machine could have read it.
+    views = tuple(
+        ReadableSecretView(name, scope, tuple(sorted(authors)))
+        for (name, scope), authors in sorted(authors_by_secret.items())
+    )
     return views, unnamed
 
 
@@ -68,7 +74,7 @@ def _names_in(sealed: str, author: PeerId, key: SigningKey) -> Iterator[tuple[st
 
 
 def _sealed_text(blobs: Blobs, cid: Cid) -> str:
-    """The text `secrets` of a plan or a registration; empty where the blob is not here."""
+    """Return the `secrets` field of a plan or registration, or an empty string if the blob is not stored locally."""
     if not blobs.has(cid):
         return ""
     try:

@@ -1,6 +1,6 @@
-"""Seals the secrets of this machine's registered workflows anew once a member is gone that could read them.
+"""Reseals the secrets of this machine's registered workflows after one of their recipients leaves or is removed.
 
-What the former member has read it keeps: only the user can change that.
+The former member still knows any secrets that it has already read. Only the user can rotate those.
 """
 
 import secrets
@@ -22,38 +22,42 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SealingAnew:
-    """The registered workflows of the peer whose key is `key`."""
+    """Reseals the workflows that were registered by the local peer, whose signing key is `key`."""
 
     peer: Peer
     blobs: Blobs
     key: SigningKey
 
     async def run(self) -> None:
-        """Looks at them at the start, and whenever somebody is gone, until cancelled."""
-        looked_for = frozenset[PeerId]()
+        """Check the registrations at startup and after each removal, until cancelled."""
+        handled = frozenset[PeerId]()
         with self.peer.changes.watch() as changes:
             while True:
                 former = frozenset(self.peer.replica.members.former)
-                if former - looked_for and self.peer.replica.me not in former:
+                if former - handled and self.peer.replica.me not in former:
                     await self._look(former)
-                    looked_for = former
+                    handled = former
                 changes.pending.clear()
                 await changes.wait()
 
     async def _look(self, former: frozenset[PeerId]) -> None:
-        for name, known in tuple(self.peer.replica.coterie.registrations.items()):
-            if known.header.author != self.peer.replica.me:
+        for name, registration in tuple(self.peer.replica.coterie.registrations.items()):
+            if registration.header.author != self.peer.replica.me:
                 continue
             try:
-                if op := self._without(known.op, former):
+                if op := self._without(registration.op, former):
                     await self.peer.register(op)
-                    log.info("sealed the secrets of a registered workflow anew", workflow=name)
+                    log.info("resealed the secrets of a registered workflow", workflow=name)
             except (BadMessage, UserError, OSError) as error:
-                log.warning("a former member is still among the readers of a workflow", workflow=name, why=str(error))
+                log.warning(
+                    "cannot reseal a workflow's secrets; a former member can still read them",
+                    workflow=name,
+                    why=str(error),
+                )
             await trio.lowlevel.checkpoint()
 
     def _without(self, op: Register, former: frozenset[PeerId]) -> Register | None:
-        """The registration for the members that are left; None where none of the former ones could read it."""
+        """Return the registration sealed for the current members, or None if no former member is a recipient."""
         if not self.blobs.has(op.workflow):
             return None
         with self.blobs.opened(op.workflow) as file:

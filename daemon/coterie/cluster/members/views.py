@@ -1,4 +1,4 @@
-"""Describes removals and roles for the control socket."""
+"""API views for membership commands."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,8 +6,10 @@ from typing import Literal
 
 @dataclass(frozen=True, slots=True)
 class ReadableSecretView:
-    """A secret that a machine could read: for the jobs of an `environment`, or with "" for all. `of` names the machines
-    whose users set it."""
+    """A secret that a machine could read. An empty `environment` means that it is available to all jobs.
+
+    `of` lists the machines on which the secret was set.
+    """
 
     name: str
     environment: str
@@ -16,8 +18,10 @@ class ReadableSecretView:
 
 @dataclass(frozen=True, slots=True)
 class RemovalView:
-    """A removal. `secrets` are to be changed; `unnamed` counts the runs and workflows whose secrets the removed machine
-    could read and this one cannot name. The machines that `unaware` names have an older release, and go on trusting it.
+    """The result of removing a member. `secrets` lists the secrets that it could read, which should be rotated.
+
+    `unnamed` counts the runs and workflows whose secrets the removed machine could read but this machine cannot
+    decrypt. `unaware` lists the members that run an older release and therefore still trust the removed machine.
     """
 
     peer: str
@@ -30,7 +34,7 @@ class RemovalView:
 
 @dataclass(frozen=True, slots=True)
 class ReplacementView:
-    """A removal, and the token with which another machine takes the place: with the name, the roles and the labels."""
+    """A removal, and an invitation token that gives the replacement machine the same name, roles and labels."""
 
     token: str
     expires_at: str
@@ -40,7 +44,10 @@ class ReplacementView:
 
 @dataclass(frozen=True, slots=True)
 class RolesView:
-    """The roles that a member has now. `invites`: do the invitations that it makes count?"""
+    """The current roles of a member. `invites` is true if the member can create valid invitations.
+
+    `unaware` lists the members that run an older release and therefore ignore the change.
+    """
 
     peer: str
     name: str
@@ -52,7 +59,7 @@ class RolesView:
 
 @dataclass(frozen=True, slots=True)
 class HeirView:
-    """The admin that comes right behind this one."""
+    """The successor: the admin that ranks directly after this one."""
 
     peer: str
     name: str
@@ -61,7 +68,7 @@ class HeirView:
 
 @dataclass(frozen=True, slots=True)
 class HeldTaskView:
-    """A task that a machine has claimed, and not ended yet."""
+    """A task that a machine has claimed and not yet finished."""
 
     run: str
     workflow: str
@@ -70,7 +77,7 @@ class HeldTaskView:
 
 @dataclass(frozen=True, slots=True)
 class DrainView:
-    """The tasks that a machine still runs, without duties, and whether it takes nothing new, as far as is known."""
+    """Whether a machine is known to be draining, and the tasks it is still running, excluding singleton tasks."""
 
     peer: str
     name: str
@@ -81,7 +88,7 @@ class DrainView:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryView:
-    """A new recovery key: a token with which one machine joins, and comes right before this one among the admins."""
+    """A new recovery key: a single-use token. The machine that joins with it ranks directly before this admin."""
 
     token: str
     schema: Literal["coterie.recovery/1"] = "coterie.recovery/1"
@@ -89,7 +96,7 @@ class RecoveryView:
 
 @dataclass(frozen=True, slots=True)
 class LeavingView:
-    """This machine is a member no more."""
+    """Confirmation that this machine has left the coterie."""
 
     coterie_name: str
     data_dir: str

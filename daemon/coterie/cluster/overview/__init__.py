@@ -1,4 +1,4 @@
-"""Answers what people ask first: what runs where, what failed and on which line, why does this wait.
+"""Overview queries: which jobs are running where, what failed and on which line, and why jobs are waiting.
 
-For the page and for agents; the answers are short, however much there is.
+The dashboard and agents use these queries. Responses stay small regardless of the size of the coterie.
 """

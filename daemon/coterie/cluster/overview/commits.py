@@ -1,4 +1,4 @@
-"""Reads from a run's plan which commit it is about."""
+"""Reads the commit of a run from its plan."""
 
 from typing import Final, NamedTuple
 
@@ -12,14 +12,14 @@ TITLE_CHARS_MAX: Final = 200
 
 
 class AboutCommit(NamedTuple):
-    """Its id, and the first line of its message or the title of its pull request; empty where not known."""
+    """A commit's SHA, and its subject line or pull request title. Unknown fields are empty."""
 
     sha: str = ""
     title: str = ""
 
 
 def commit_in(blobs: Blobs, plan: Cid) -> AboutCommit:
-    """Reads it from the plan."""
+    """Read the commit from a plan blob. Return an empty result if the plan is missing or invalid."""
     try:
         git, payload = decode_cause_untrusted(blobs.content(plan))
     except (KeyError, OSError, BadMessage):

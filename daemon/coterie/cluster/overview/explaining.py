@@ -16,20 +16,20 @@ if TYPE_CHECKING:
     from coterie.formats.documents import JobDocument
 
 EXPLAINED_MAX: Final = 100
-"""The jobs that are explained: for each of them all others are looked through."""
+"""The maximum number of jobs to explain. Each explanation scans all jobs of the run."""
 
 
 def explained(service: Service, view: RunView) -> ExplainView:
-    """Explains why the jobs of a run wait, the first hundred of them."""
+    """Explain why the jobs of a run are waiting, up to EXPLAINED_MAX jobs."""
     replica = service.peer.replica
-    found = replica.runs.get(RunId(view.run))
-    assert found is not None, "it has just been shown"
+    run = replica.runs.get(RunId(view.run))
+    assert run is not None, "the view was just built from this run"
     names = replica.members.names()
     free = replica.capacity.free_slots()
     jobs: list[JobDocument] = from_json(to_json(view.jobs))
     waiting = (
         WaitingView(
-            job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(replica, found, job["id"], free)
+            job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(replica, run, job["id"], free)
         )
         for job in jobs
         if job["status"] in NOT_STARTED

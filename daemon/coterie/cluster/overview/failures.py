@@ -18,21 +18,21 @@ from coterie_protocols.errors import UserError
 REMEMBERED_MAX: Final = 1024
 MESSAGE_CHARS_MAX: Final = 300
 WAIT_S: Final = 0.5
-"""The time for what only other machines know: a list is shown without it rather than late."""
+"""The timeout for data from other machines. After it, the list is returned without that data."""
 AGAIN_S: Final = 2.0
 AGAIN_S_MAX: Final = 16.0
-"""The longest pause before they are asked again; each try in vain doubles it."""
+"""The maximum delay between lookups. The delay doubles after each unsuccessful lookup."""
 
 
 class _Search(NamedTuple):
-    """A search in vain: when it is time for the next one, and how long that is after the last."""
+    """The backoff state of an unsuccessful lookup: the time of the next attempt, and the current delay."""
 
     next_at: float
     pause_s: float
 
 
 class Failures:
-    """The first failure of each run; those that were found are remembered."""
+    """Looks up and caches the first failure of each run."""
 
     def __init__(self, daemon: Daemon, logs: LogPages) -> None:
         self._daemon = daemon
@@ -41,34 +41,34 @@ class Failures:
         self._open: dict[str, _Search] = {}
 
     async def look_into(self, runs: Iterable[RunView]) -> None:
-        """Finds the steps and lines at which runs failed, as far as they can be had soon."""
+        """Look up the failed step and log line of each run, waiting at most WAIT_S."""
         now = trio.current_time()
-        wanted = [run for run in runs if not self.is_known(run) and self._is_due(run.run, now)]
-        for run in wanted:
+        due_runs = [run for run in runs if not self.is_known(run) and self._is_due(run.run, now)]
+        for run in due_runs:
             last = self._open.pop(run.run, None)
             pause_s = increase_backoff(last.pause_s if last else 0.0, AGAIN_S, AGAIN_S_MAX)
             self._open[run.run] = _Search(now + pause_s, pause_s)
         with trio.move_on_after(WAIT_S):
             async with trio.open_nursery() as nursery:
-                for run in wanted:
+                for run in due_runs:
                     nursery.start_soon(self._find, run)
-        for old in list(self._open)[:-REMEMBERED_MAX]:
-            del self._open[old]
+        for evicted in list(self._open)[:-REMEMBERED_MAX]:
+            del self._open[evicted]
 
     def _is_due(self, run: str, now: float) -> bool:
         return run not in self._open or self._open[run].next_at <= now
 
     def again_s(self, runs: Iterable[str]) -> float | None:
-        """After how many seconds more may be known of one of these runs; None where all is."""
+        """Return the seconds until the next lookup for any of these runs, or None if no lookup is pending."""
         times = [self._open[run].next_at for run in runs if run in self._open]
         return max(min(times) - trio.current_time(), 0.0) if times else None
 
     def is_known(self, run: RunView) -> bool:
-        """Is there no more to find?"""
+        """Return whether the run's failure is cached or the run has no failed job."""
         return run.run in self._found or not find_failed_jobs(run)
 
     def of(self, run: RunView) -> FailureView | None:
-        """Tells what is known of the first failure of a run."""
+        """Return the available information about the run's first failure, or None if no job failed."""
         failed = find_failed_jobs(run)
         if not failed:
             return None
@@ -80,7 +80,7 @@ class Failures:
         if failure.step is not None:
             self._found.put(run.run, _to_view(failure, await self._log_line(run, failure.job, failure.step)))
         elif run.ended_at is not None and not any(record.missing for record in records):
-            self._found.put(run.run, _to_view(failure))  # it failed before its first step
+            self._found.put(run.run, _to_view(failure))  # The job failed before its first step.
         else:
             return
         self._open.pop(run.run, None)
@@ -88,7 +88,7 @@ class Failures:
     async def _log_line(self, run: RunView, job: JobView, step: StepView) -> int | None:
         try:
             return await self._logs.line_of_failure(run.run, job.id, step)
-        except UserError:  # it is not at hand: the row does without
+        except UserError:  # The log is unavailable, so the row has no line number.
             return None
 
 

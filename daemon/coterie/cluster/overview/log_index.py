@@ -1,4 +1,4 @@
-"""Knows where the lines, groups and errors of a log are. Made once, and continued while the log grows."""
+"""An incremental index of the lines, groups and errors in a log."""
 
 import re
 from bisect import bisect_right
@@ -11,16 +11,16 @@ from coterie_protocols.names import Status
 from coterie_protocols.policy import fits
 
 MARKS_KEPT_MAX: Final = 10_000
-"""The groups that are kept of one log, and the errors."""
+"""The maximum number of groups, and separately of errors, that are indexed per log."""
 LINE_BYTES_MAX: Final = 512 * 1024
-"""More of one line is not looked at."""
+"""Longer lines are truncated."""
 PLACES_APART_BYTES: Final = 64 * 1024
 SKIPPED_MAX: Final = 20
-"""The steps in a row that may have been skipped before one that is found by its title."""
+"""The maximum number of consecutive skipped steps that title matching looks past."""
 
 
 class Mark(NamedTuple):
-    """A line that the runner marked, with its time."""
+    """A log line with a runner marker such as `##[group]` or `##[error]`, and its timestamp."""
 
     line: int
     time: str
@@ -29,7 +29,7 @@ class Mark(NamedTuple):
 
 @dataclass(slots=True)
 class Fold:
-    """Lines under a heading; `end` is 0 while there is none."""
+    """A collapsible range of lines under a heading. `end` is 0 while the fold is still open."""
 
     heading: Mark
     end: int = 0
@@ -37,7 +37,7 @@ class Fold:
 
 @dataclass(frozen=True, slots=True)
 class LogGroup:
-    """Lines that belong together, from a heading on: those of a step, or with `step` None a fold among them."""
+    """A range of lines that starts at a heading: a step's output or, if `step` is None, a fold within it."""
 
     name: str
     start: int
@@ -47,33 +47,33 @@ class LogGroup:
 
 
 class LogIndex:
-    """Takes the bytes of a log in their order. Lines are numbered from 1.
+    """Indexes a log from its bytes, which must be fed in order. Line numbers start at 1.
 
-    Where several jobs share a log, the marks are those of the one whose lines begin with `prefix`.
+    If several jobs share the log, only the markers on lines that start with `prefix` are indexed.
     """
 
     def __init__(self, prefix: str = "") -> None:
-        marked = rb"^(.{10}T.{12}Z) %b##\[(group|endgroup|error)\](.*)$" % re.escape(prefix.encode())
-        self._marked = re.compile(marked, re.MULTILINE)
+        pattern = rb"^(.{10}T.{12}Z) %b##\[(group|endgroup|error)\](.*)$" % re.escape(prefix.encode())
+        self._marked = re.compile(pattern, re.MULTILINE)
         self.size_bytes = 0
         self.errors: list[Mark] = []
         self.folds: list[Fold] = []
         self._ended = 0
-        """The lines that have ended, each with a line feed."""
+        """The number of newline-terminated lines."""
         self._rest = b""
-        """The beginning of the next one."""
+        """The start of the next, unterminated line."""
         self._places = [(0, 0)]
-        """Now and then, how many lines have ended at an offset."""
+        """Periodic (number of complete lines, byte offset) pairs, used for seeking."""
 
     @property
     def total(self) -> int:
-        """The number of lines, the last of which may still grow."""
+        """The number of lines, including an unterminated last line."""
         return self._ended + bool(self._rest)
 
     def feed(self, chunk: bytes) -> None:
-        """Takes the next bytes."""
+        """Index the next chunk of the log."""
         self.size_bytes += len(chunk)
-        lines, newline, rest = chunk.rpartition(b"\n")
+        lines, newline, tail = chunk.rpartition(b"\n")
         if not newline:
             self._rest += chunk[: LINE_BYTES_MAX - len(self._rest)]
             return
@@ -81,22 +81,24 @@ class LogIndex:
         if b"##[" in block:
             self._note_marks(block)
         self._ended += block.count(b"\n") + 1
-        self._rest = rest
-        if (offset := self.size_bytes - len(rest)) >= self._places[-1][1] + PLACES_APART_BYTES:
+        self._rest = tail
+        if (offset := self.size_bytes - len(tail)) >= self._places[-1][1] + PLACES_APART_BYTES:
             self._places.append((self._ended, offset))
 
     def place_before(self, line: int) -> tuple[int, int]:
-        """A line at or before that one, and the offset at which it begins."""
-        ended, offset = self._places[max(bisect_right(self._places, line - 1, key=lambda place: place[0]) - 1, 0)]
-        return ended + 1, offset
+        """Return the number and byte offset of a line at or before `line`."""
+        complete_lines, offset = self._places[
+            max(bisect_right(self._places, line - 1, key=lambda checkpoint: checkpoint[0]) - 1, 0)
+        ]
+        return complete_lines + 1, offset
 
     def _note_marks(self, block: bytes) -> None:
-        counted, line = 0, self._ended + 1
-        for found in self._marked.finditer(block):
-            line += block.count(b"\n", counted, found.start())
-            counted = found.start()
-            kind, text = found[2], found[3].decode(errors="replace")
-            mark = Mark(line, found[1].decode(errors="replace"), text)
+        scanned_offset, line = 0, self._ended + 1
+        for match in self._marked.finditer(block):
+            line += block.count(b"\n", scanned_offset, match.start())
+            scanned_offset = match.start()
+            kind, text = match[2], match[3].decode(errors="replace")
+            mark = Mark(line, match[1].decode(errors="replace"), text)
             if kind == b"error":
                 if len(self.errors) < MARKS_KEPT_MAX:
                     self.errors.append(mark)
@@ -108,12 +110,12 @@ class LogIndex:
 
 
 class Title(NamedTuple):
-    """The heading that a step will have in the log, with `*` for each expression in it."""
+    """The expected log heading of a step, with `*` in place of each expression."""
 
     pattern: str
 
     def fits(self, heading: str) -> bool:
-        """Is it the heading of this step? Of one that is an expression and nothing else nobody can tell."""
+        """Return whether `heading` matches. A title that consists only of expressions never matches."""
         return self.pattern.strip(" *") != "" and fits(self.pattern, heading)
 
 
@@ -126,28 +128,32 @@ class _Begun(NamedTuple):
 
 
 def groups_in(index: LogIndex, steps: Iterable[StepView], folds_max: int) -> tuple[LogGroup, ...]:
-    """The steps of a log and the folds in them, by their first line; a step comes before its own fold."""
-    found = ((step, _heading_of(step, index)) for step in steps)
-    return _grouped(index, [_Begun(at, step.number, step.conclusion) for step, at in found if at], folds_max)
+    """Return the steps and folds of a log, ordered by first line. A step precedes the fold that starts with it."""
+    headings = ((step, _heading_of(step, index)) for step in steps)
+    return _grouped(
+        index, [_Begun(heading, step.number, step.conclusion) for step, heading in headings if heading], folds_max
+    )
 
 
 def groups_so_far(index: LogIndex, titles: Sequence[Title], folds_max: int) -> tuple[LogGroup, ...]:
-    """The groups in the log of a job that goes on, of whose steps only the `titles` are known. Some may be skipped."""
-    begun: list[_Begun] = []
+    """Return the groups of a running job's log by matching headings to step `titles`, allowing for skipped steps."""
+    started: list[_Begun] = []
     number = 0
     for fold in index.folds:
-        ahead = range(number, min(number + SKIPPED_MAX, len(titles)))
-        if (place := next((place for place in ahead if titles[place].fits(fold.heading.text)), None)) is not None:
-            number = place + 1
-            begun.append(_Begun(fold.heading, number, None))
-    return _grouped(index, begun, folds_max)
+        candidates = range(number, min(number + SKIPPED_MAX, len(titles)))
+        if (
+            position := next((position for position in candidates if titles[position].fits(fold.heading.text)), None)
+        ) is not None:
+            number = position + 1
+            started.append(_Begun(fold.heading, number, None))
+    return _grouped(index, started, folds_max)
 
 
-def _grouped(index: LogIndex, begun: Sequence[_Begun], folds_max: int) -> tuple[LogGroup, ...]:
-    ends = [step.heading.line - 1 for step in begun[1:]] + [index.total]
+def _grouped(index: LogIndex, started: Sequence[_Begun], folds_max: int) -> tuple[LogGroup, ...]:
+    ends = [step.heading.line - 1 for step in started[1:]] + [index.total]
     groups = [
         LogGroup(step.heading.text, step.heading.line, end, step.number, step.status)
-        for step, end in zip(begun, ends, strict=False)
+        for step, end in zip(started, ends, strict=False)
     ]
     groups += [
         LogGroup(fold.heading.text, fold.heading.line, fold.end or index.total, None, None)
@@ -157,16 +163,16 @@ def _grouped(index: LogIndex, begun: Sequence[_Begun], folds_max: int) -> tuple[
 
 
 def _heading_of(step: StepView, index: LogIndex) -> Mark | None:
-    """The runner writes it as the first line of the step."""
-    began = bisect_right(index.folds, step.started_at, key=lambda fold: fold.heading.time)
-    while began and index.folds[began - 1].heading.time == step.started_at:
-        began -= 1
-    later: Iterator[Fold] = iter(index.folds[began : began + 3])
-    return next((fold.heading for fold in later if fold.heading.text == step.name), None)
+    """Find a step's heading, which the runner writes as the step's first line."""
+    start = bisect_right(index.folds, step.started_at, key=lambda fold: fold.heading.time)
+    while start and index.folds[start - 1].heading.time == step.started_at:
+        start -= 1
+    candidates: Iterator[Fold] = iter(index.folds[start : start + 3])
+    return next((fold.heading for fold in candidates if fold.heading.text == step.name), None)
 
 
 def line_of_failure(index: LogIndex, step: StepView) -> int | None:
-    """The first error that a step told, else its heading."""
+    """Return the line of the step's first error, or else of its heading."""
     errors = (mark.line for mark in index.errors if step.started_at <= mark.time <= step.ended_at)
     heading = _heading_of(step, index)
     return next(errors, None if heading is None else heading.line)

@@ -1,4 +1,4 @@
-"""Reads parts of a job's log by the numbers of their lines, and finds text in it, however long it is."""
+"""Reads line ranges from job logs of any size, and searches them."""
 
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -24,19 +24,21 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, names_like
 
 INDEXES_MAX: Final = 32
-"""The logs that are known at a time; one of 100 MB takes some hundred kilobytes."""
+"""The maximum number of cached log indexes. The index of a 100 MB log takes a few hundred kilobytes."""
 LINES_MAX: Final = 5_000
 PART_BYTES_MAX: Final = 4 * 1024 * 1024
 FOLDS_MAX: Final = 2_000
 MATCHES_MAX: Final = 1_000
 STEPS_WAIT_S: Final = 1.0
-"""Another machine may have the record of a job's steps: its log is shown without them rather than late."""
+"""The timeout for fetching a job's step records from another machine. After it, the log is returned without them."""
 
 
 class _Wanted(NamedTuple):
-    """The log of an attempt; `attempt` None is the one that counts, which `latest` tells from others.
+    """Identifies the log of an attempt.
 
-    `shown` is the job, or one of the workflow that it calls. Where others share the log its lines have a `prefix`.
+    If `attempt` is None, the effective attempt is meant, whose number is `latest`. `displayed_job` is the job itself or
+    a job of the reusable workflow that it calls. If the log is shared with other jobs, this job's lines start with
+    `prefix`.
     """
 
     run: str
@@ -57,105 +59,110 @@ class _Known:
 
 
 class LogPages:
-    """The logs of the jobs that `daemon` knows.
+    """Provides paged access to job logs.
 
-    `is_here` tells whether this machine has that of a job of a run, `titles_of` which steps the job will have.
+    Both callbacks take a run and a job. `has_local_log` returns whether the log is stored on this machine, and
+    `get_titles` returns the titles of the job's planned steps.
     """
 
     def __init__(
         self,
         daemon: Daemon,
-        is_here: Callable[[str, str], bool],
-        titles_of: Callable[[str, str], Sequence[Title]] = lambda *_: (),
+        has_local_log: Callable[[str, str], bool],
+        get_titles: Callable[[str, str], Sequence[Title]] = lambda *_: (),
     ) -> None:
         self._daemon = daemon
-        self._is_here = is_here
-        self._titles_of = titles_of
+        self._is_here = has_local_log
+        self._titles_of = get_titles
         self._known = BoundedCache[_Wanted, _Known](INDEXES_MAX, lru=False)
 
     async def lines(self, run: str, job: str, attempt: int | None, first: int, count: int) -> LogLinesView:
-        """`count` lines from `first` on, or from so many before the end. Raises NotFound, TryLater."""
-        wanted, view = self._find(run, job, attempt)
-        known = await self._indexed(wanted, view)
-        index = known.index
-        if known.is_whole and not known.steps and wanted.attempt in (None, wanted.latest):
-            known.steps = await self._steps(wanted)
+        """Return `count` lines from line `first`, which counts from the end if negative. May raise NotFound or
+        TryLater.
+        """
+        key, view = self._find(run, job, attempt)
+        cached = await self._indexed(key, view)
+        index = cached.index
+        if cached.is_whole and not cached.steps and key.attempt in (None, key.latest):
+            cached.steps = await self._steps(key)
         start = max(first if first > 0 else index.total + 1 + first, 1)
-        if known.steps:
-            groups = groups_in(index, known.steps, FOLDS_MAX)
+        if cached.steps:
+            groups = groups_in(index, cached.steps, FOLDS_MAX)
         else:
-            known.titles = known.titles or self._titles_of(wanted.run, view.job)
-            groups = groups_so_far(index, known.titles, FOLDS_MAX)
+            cached.titles = cached.titles or self._titles_of(key.run, view.job)
+            groups = groups_so_far(index, cached.titles, FOLDS_MAX)
         return LogLinesView(
             first=start,
             total=index.total,
-            complete=known.is_whole,
-            lines=tuple(await self._read(wanted, index, start, min(count, LINES_MAX))),
+            complete=cached.is_whole,
+            lines=tuple(await self._read(key, index, start, min(count, LINES_MAX))),
             groups=tuple(
-                {"name": each.name, "from": each.start, "to": each.end, "step": each.step, "status": each.status}
-                for each in groups
+                {"name": group.name, "from": group.start, "to": group.end, "step": group.step, "status": group.status}
+                for group in groups
             ),
-            prefix=wanted.prefix,
+            prefix=key.prefix,
         )
 
     async def search(self, run: str, job: str, attempt: int | None, text: str, after: int) -> LogMatchesView:
-        """The lines after that one that contain a text, in upper or lower case. Raises NotFound, TryLater."""
-        wanted, view = self._find(run, job, attempt)
-        index = (await self._indexed(wanted, view)).index
+        """Find the lines after line `after` that contain `text`, ignoring case. May raise NotFound or TryLater."""
+        key, view = self._find(run, job, attempt)
+        index = (await self._indexed(key, view)).index
         matches: list[int] = []
-        sought, prefix = text.casefold(), wanted.prefix.encode()
-        async with aclosing(self._blocks(wanted, index, after + 1)) as blocks:
+        needle, prefix = text.casefold(), key.prefix.encode()
+        async with aclosing(self._blocks(key, index, after + 1)) as blocks:
             async for number, block in blocks:
-                if sought not in block.decode(errors="replace").casefold():
+                if needle not in block.decode(errors="replace").casefold():
                     continue
                 for line, content in enumerate(block.split(b"\n"), number):
                     if line <= after or not content.startswith(prefix, TIMESTAMP_CHARS):
                         continue
-                    if sought in content[TIMESTAMP_CHARS + len(prefix) :].decode(errors="replace").casefold():
+                    if needle in content[TIMESTAMP_CHARS + len(prefix) :].decode(errors="replace").casefold():
                         matches.append(line)
                 if len(matches) > MATCHES_MAX:
                     break
         return LogMatchesView(tuple(matches[:MATCHES_MAX]), len(matches) > MATCHES_MAX)
 
     async def line_of_failure(self, run: str, job: str, step: StepView) -> int | None:
-        """The line on which a step failed; None if it is not known, or the log is on another machine."""
+        """Return the line on which a step failed, or None if it is unknown or the log is on another machine."""
         if not self._is_here(run, job):
             return None
-        wanted, view = self._find(run, job, None)
-        return line_of_failure((await self._indexed(wanted, view)).index, step)
+        key, view = self._find(run, job, None)
+        return line_of_failure((await self._indexed(key, view)).index, step)
 
     def _find(self, run: str, job: str, attempt: int | None) -> tuple[_Wanted, JobView]:
         view = self._daemon.run(run)
-        jobs = {each.id: each for each in view.jobs}
-        found = jobs.get(job) or next((each for each in view.jobs if job.startswith(f"{each.id} / ")), None)
-        if found is None:
+        jobs = {candidate.id: candidate for candidate in view.jobs}
+        job_view = jobs.get(job) or next(
+            (candidate for candidate in view.jobs if job.startswith(f"{candidate.id} / ")), None
+        )
+        if job_view is None:
             raise NotFound(f"the run has no job {job!r}", names_like(job, jobs))
-        prefix = f"{job} | " if view.placement == "run" or found.id != job else ""
-        return _Wanted(view.run, found.id, job, attempt, found.attempt, prefix), found
+        prefix = f"{job} | " if view.placement == "run" or job_view.id != job else ""
+        return _Wanted(view.run, job_view.id, job, attempt, job_view.attempt, prefix), job_view
 
-    async def _steps(self, wanted: _Wanted) -> tuple[StepView, ...]:
+    async def _steps(self, key: _Wanted) -> tuple[StepView, ...]:
         with trio.move_on_after(STEPS_WAIT_S):
-            jobs = await self._daemon.steps(wanted.run, False)
-            return next((job.steps for job in jobs if job.id == wanted.shown), ())
+            jobs = await self._daemon.steps(key.run, False)
+            return next((job.steps for job in jobs if job.id == key.shown), ())
         return ()
 
-    async def _indexed(self, wanted: _Wanted, view: JobView) -> _Known:
-        """Brings the index of a log up to all that is there by now."""
-        known = self._known.get(wanted) or self._known.put(wanted, _Known(LogIndex(wanted.prefix)))
-        async with known.turn:
-            if not known.is_whole:
-                is_over = view.ended_at is not None or (wanted.attempt or wanted.latest) < wanted.latest
-                async with aclosing(self._bytes(wanted, known.index.size_bytes)) as chunks:
+    async def _indexed(self, key: _Wanted, view: JobView) -> _Known:
+        """Extend the index of a log to the log's current end."""
+        cached = self._known.get(key) or self._known.put(key, _Known(LogIndex(key.prefix)))
+        async with cached.turn:
+            if not cached.is_whole:
+                has_finished = view.ended_at is not None or (key.attempt or key.latest) < key.latest
+                async with aclosing(self._bytes(key, cached.index.size_bytes)) as chunks:
                     async for chunk in chunks:
-                        known.index.feed(chunk)
-                known.is_whole = is_over
-        return known
+                        cached.index.feed(chunk)
+                cached.is_whole = has_finished
+        return cached
 
-    async def _read(self, wanted: _Wanted, index: LogIndex, start: int, count: int) -> list[str]:
-        """Fewer than `count` where they are long, or the log ends."""
+    async def _read(self, key: _Wanted, index: LogIndex, start: int, count: int) -> list[str]:
+        """Read up to `count` lines from line `start`, stopping early at PART_BYTES_MAX or the end of the log."""
         lines: list[bytes] = []
         size = 0
-        async with aclosing(self._blocks(wanted, index, start)) as blocks:
+        async with aclosing(self._blocks(key, index, start)) as blocks:
             async for number, block in blocks:
                 size += len(block)
                 lines += block.split(b"\n")[max(start - number, 0) :]
@@ -163,25 +170,25 @@ class LogPages:
                     break
         return [line.decode(errors="replace") for line in lines[:count]]
 
-    async def _blocks(self, wanted: _Wanted, index: LogIndex, line: int) -> AsyncGenerator[tuple[int, bytes]]:
-        """Whole lines from a place before `line` on, as many at a time as there are; each with its first number."""
+    async def _blocks(self, key: _Wanted, index: LogIndex, line: int) -> AsyncGenerator[tuple[int, bytes]]:
+        """Yield blocks of whole lines, each with the number of its first line, starting at or before `line`."""
         number, offset = index.place_before(line)
-        rest = b""
-        async with aclosing(self._bytes(wanted, offset)) as chunks:
+        partial_line = b""
+        async with aclosing(self._bytes(key, offset)) as chunks:
             async for chunk in chunks:
                 lines, newline, end = chunk.rpartition(b"\n")
                 if not newline:
-                    rest += chunk[: LINE_BYTES_MAX - len(rest)]
+                    partial_line += chunk[: LINE_BYTES_MAX - len(partial_line)]
                     continue
-                block = rest + lines
+                block = partial_line + lines
                 yield number, block
                 number += block.count(b"\n") + 1
-                rest = end
-        if rest:
-            yield number, rest
+                partial_line = end
+        if partial_line:
+            yield number, partial_line
 
-    async def _bytes(self, wanted: _Wanted, offset: int) -> AsyncGenerator[bytes]:
-        async with self._daemon.logs(wanted.run, wanted.job, wanted.attempt, offset, False) as source:
+    async def _bytes(self, key: _Wanted, offset: int) -> AsyncGenerator[bytes]:
+        async with self._daemon.logs(key.run, key.job, key.attempt, offset, False) as source:
             async with closing(source) as chunks:
                 async for chunk in chunks:
                     yield chunk

@@ -1,4 +1,4 @@
-"""Answers what people ask first, over the runs of this peer's clock."""
+"""Implements the overview queries on the runs in this peer's clock."""
 
 from collections.abc import Container, Iterable, Iterator
 from typing import Final, NamedTuple, Protocol
@@ -25,50 +25,50 @@ from coterie.cluster.views import JobView, MemberView, RunView
 from coterie_protocols.identity import PeerId
 
 JOBS_SHOWN: Final = 100
-"""The jobs that are shown of those that run, and of those that wait."""
+"""The maximum number of running jobs, and separately of waiting jobs, in the overview."""
 FAILED_SHOWN: Final = 10
 IDLE_SHOWN: Final = 12
-"""The machines that are shown of those that are free, draining, or away."""
+"""The maximum number of machines in each of the free, draining and offline groups."""
 HERE: Final = frozenset({"self", "alive"})
 RUNS_LOOKED_AT: Final = 300
-"""The open runs that are looked at. Of a longer queue each further run counts as one job that waits."""
+"""The maximum number of unfinished runs to inspect. Each additional run is counted as one waiting job."""
 RESTS: Final = 4
-"""The picture of now takes a fifth of the time at most, however much happens in a large coterie."""
+"""The ratio of idle time to snapshot build time. It limits snapshots to a fifth of the time in a busy coterie."""
 FRESH_S: Final = 2.0
-"""The picture of now is made anew after each change, and else this often, for the signs of life in it."""
+"""The snapshot is rebuilt after every change, and otherwise at this age to update its heartbeat times."""
 PLANS_AT_A_TIME: Final = 20
-"""Plans that a search reads before others have their turn: a few milliseconds."""
+"""The number of plans that a search reads (in a few milliseconds) before yielding to other tasks."""
 COMMITS_SEARCHED_MAX: Final = 1_000
-"""The newest runs that are found by their commits, which stand in their plans; older ones are found by their names."""
+"""The number of recent runs that can be searched by commit, which requires their plans. Older runs match by name."""
 
 
 class Overviews(Protocol):
-    """The answers that the routes give. Errors are UserErrors."""
+    """The queries behind the overview routes. Errors are UserErrors."""
 
     @property
     def logs(self) -> LogPages:
-        """The logs by their lines."""
+        """Line-based access to job logs."""
         ...
 
     async def now(self) -> NowView:
-        """The coterie as it is now."""
+        """Return the current activity of the coterie."""
         ...
 
-    async def rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
-        """The newest runs first, or those before a run. Raises NotFound."""
+    async def rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:
+        """Return matching runs, newest first, optionally only those older than `before`. May raise NotFound."""
         ...
 
     async def row(self, run: str) -> RunRow:
-        """The row of a run. Raises NotFound."""
+        """Return the summary of a run. May raise NotFound."""
         ...
 
     def explain(self, run: str) -> ExplainView:
-        """Explains why the jobs of a run wait. Raises NotFound."""
+        """Explain why the jobs of a run are waiting. May raise NotFound."""
         ...
 
 
 class _Picture(NamedTuple):
-    """The coterie in a `version` of the index, and when it was looked at."""
+    """A cached `NowView`, with the index version that it reflects and the start and end time of its build."""
 
     version: int
     began_at: float
@@ -77,7 +77,7 @@ class _Picture(NamedTuple):
 
 
 class Overview:
-    """Implements `Overviews` for a daemon's `service`."""
+    """Implements `OverviewQueries` on top of a `DaemonService`."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -90,8 +90,8 @@ class Overview:
         self._turn = trio.Lock()
 
     async def now(self) -> NowView:
-        """The coterie as it is now."""
-        async with self._turn:  # many pages ask at once: the first one's answer is for all
+        """Return the current activity of the coterie."""
+        async with self._turn:  # Concurrent requests share the snapshot that the first one builds.
             await self._index.refresh()
             last, now = self._last, trio.current_time()
             if last is not None and last.version == self._index.version and now < last.began_at + FRESH_S:
@@ -99,25 +99,25 @@ class Overview:
             if last is not None:
                 await trio.sleep_until(last.ended_at + RESTS * (last.ended_at - last.began_at))
                 await self._index.refresh()
-            version, began_at = self._index.version, trio.current_time()
+            version, started_at = self._index.version, trio.current_time()
             view = await self._look()
-            self._last = _Picture(version, began_at, trio.current_time(), view)
+            self._last = _Picture(version, started_at, trio.current_time(), view)
             return view
 
     async def _look(self) -> NowView:
-        begun = [each for each in self._index.newest() if each.status == "running"]
-        queued = [each for each in self._index.newest() if each.status == "queued"]
-        runs = await self._rows.views([*begun, *reversed(queued)][:RUNS_LOOKED_AT])
-        more = len(begun) + len(queued) - len(runs)
+        started = [entry for entry in self._index.newest() if entry.status == "running"]
+        queued = [entry for entry in self._index.newest() if entry.status == "queued"]
+        runs = await self._rows.views([*started, *reversed(queued)][:RUNS_LOOKED_AT])
+        uninspected = len(started) + len(queued) - len(runs)
         running = [self._job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
         waiting = [self._job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs)]
-        broken = {run.run for run in runs if any(job.status == "failure" for job in run.jobs)}
-        failed = list(unrepaired(self._index.newest(), broken))
+        failing = {run.run for run in runs if any(job.status == "failure" for job in run.jobs)}
+        failed = list(unrepaired(self._index.newest(), failing))
         rows = await self._rows.of(failed[:FAILED_SHOWN])
         machines = self._service.members()
-        busy, free, draining, away = sorted_by_use(machines, {job.peer for job in running})
+        busy, free, draining, offline = sorted_by_use(machines, {job.peer for job in running})
         return NowView(
-            machines=(*busy, *free[:IDLE_SHOWN], *draining[:IDLE_SHOWN], *away[:IDLE_SHOWN]),
+            machines=(*busy, *free[:IDLE_SHOWN], *draining[:IDLE_SHOWN], *offline[:IDLE_SHOWN]),
             running=tuple(sorted(running, key=lambda job: job.started_at or "")[:JOBS_SHOWN]),
             failed=rows,
             waiting=tuple(sorted(waiting, key=lambda job: (not job.asks, job.submitted_at))[:JOBS_SHOWN]),
@@ -125,50 +125,50 @@ class Overview:
                 "machines": len(machines),
                 "free": len(free),
                 "draining": len(draining),
-                "away": len(away),
+                "away": len(offline),
                 "running": len(running),
                 "failed": len(failed),
-                "waiting": len(waiting) + more,
+                "waiting": len(waiting) + uninspected,
             },
             again_s=self._again_s(rows),
         )
 
-    async def rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
-        """The newest runs first, or those before a run. Raises NotFound."""
+    async def rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:
+        """Return matching runs, newest first, optionally only those older than `before`. May raise NotFound."""
         await self._index.refresh()
-        found = await self._find(wanted, before, limit + 1)
+        matches = await self._find(run_filter, before, limit + 1)
         names = self._index.names()
-        rows = await self._rows.of(found[:limit])
-        return RunRowsView(rows, rows[-1].run if len(found) > limit else None, *names, self._again_s(rows))
+        rows = await self._rows.of(matches[:limit])
+        return RunRowsView(rows, rows[-1].run if len(matches) > limit else None, *names, self._again_s(rows))
 
     def _again_s(self, rows: Iterable[RunRow]) -> float | None:
         return self._failures.again_s(row.run for row in rows)
 
-    async def _find(self, wanted: RunFilter, before: str, count: int) -> list[Listed]:
-        found: list[Listed] = []
-        text = wanted.text.casefold()
-        for number, each in enumerate(self._index.newest(before)):
-            if each.is_wanted(wanted) and (not text or text in self._words(each, number < COMMITS_SEARCHED_MAX)):
-                found.append(each)
-                if len(found) == count:
+    async def _find(self, run_filter: RunFilter, before: str, count: int) -> list[Listed]:
+        matches: list[Listed] = []
+        text = run_filter.text.casefold()
+        for number, entry in enumerate(self._index.newest(before)):
+            if entry.is_wanted(run_filter) and (not text or text in self._words(entry, number < COMMITS_SEARCHED_MAX)):
+                matches.append(entry)
+                if len(matches) == count:
                     break
             if text and number % PLANS_AT_A_TIME == PLANS_AT_A_TIME - 1:
                 await trio.lowlevel.checkpoint()
-        return found
+        return matches
 
-    def _words(self, listed: Listed, with_commit: bool) -> str:
-        assert listed.run.origin is not None, "only submitted runs are listed"
-        commit = self._rows.commit(listed) if with_commit else AboutCommit()
-        submitter = self._replica.members.name_of(listed.run.origin.submitter)
-        return f"{listed.words}\0{commit.sha}\0{commit.title}\0{submitter}".casefold()
+    def _words(self, entry: Listed, with_commit: bool) -> str:
+        assert entry.run.origin is not None, "only submitted runs are listed"
+        commit = self._rows.commit(entry) if with_commit else AboutCommit()
+        submitter = self._replica.members.name_of(entry.run.origin.submitter)
+        return f"{entry.words}\0{commit.sha}\0{commit.title}\0{submitter}".casefold()
 
     async def row(self, run: str) -> RunRow:
-        """The row of a run. Raises NotFound."""
+        """Return the summary of a run. May raise NotFound."""
         await self._index.refresh()
         return (await self._rows.of([self._index.listed(self._service.run(run).run)]))[0]
 
     def explain(self, run: str) -> ExplainView:
-        """Explains why the jobs of a run wait. Raises NotFound."""
+        """Explain why the jobs of a run are waiting. May raise NotFound."""
         return explained(self._service, self._service.run(run))
 
     def _job_row(self, run: RunView, job: JobView) -> JobRow:
@@ -190,28 +190,28 @@ class Overview:
 def sorted_by_use(
     members: Iterable[MemberView], running_on: Container[str | None]
 ) -> tuple[list[MemberView], list[MemberView], list[MemberView], list[MemberView]]:
-    """The machines on which jobs run; of the others those that could take some, are draining, or are away."""
+    """Split the machines into four lists: busy, free, draining and offline."""
     members = tuple(members)
-    idle = [each for each in members if each.peer not in running_on]
+    idle = [member for member in members if member.peer not in running_on]
     return (
-        [each for each in members if each.peer in running_on],
-        [each for each in idle if each.state in HERE and each.slots and not each.draining],
-        [each for each in idle if each.state in HERE and each.draining],
-        [each for each in idle if each.state not in HERE],
+        [member for member in members if member.peer in running_on],
+        [member for member in idle if member.state in HERE and member.slots and not member.draining],
+        [member for member in idle if member.state in HERE and member.draining],
+        [member for member in idle if member.state not in HERE],
     )
 
 
-def unrepaired(newest: Iterable[Listed], broken: Container[str] = ()) -> Iterator[Listed]:
-    """The runs that failed, less those whose workflow has ended anew since on the same branch or tag.
+def unrepaired(newest: Iterable[Listed], failing: Container[str] = ()) -> Iterator[Listed]:
+    """Yield the failed runs that have no newer success or failure of the same workflow on the same branch or tag.
 
-    `broken` are those that go on, though a job of theirs has failed.
+    `failing` contains the IDs of unfinished runs that already have a failed job.
     """
-    known: set[tuple[tuple[str, str], str, str, str]] = set()
-    for each in newest:
-        assert each.run.origin is not None, "only submitted runs are listed"
-        about = (each.run.origin.file, each.workflow, each.branch, each.tag)
-        has_failed = each.status == "failure" or each.run.id in broken
-        if has_failed and about not in known:
-            yield each
-        if has_failed or each.status == "success":
-            known.add(about)
+    seen: set[tuple[tuple[str, str], str, str, str]] = set()
+    for entry in newest:
+        assert entry.run.origin is not None, "only submitted runs are listed"
+        key = (entry.run.origin.file, entry.workflow, entry.branch, entry.tag)
+        has_failed = entry.status == "failure" or entry.run.id in failing
+        if has_failed and key not in seen:
+            yield entry
+        if has_failed or entry.status == "success":
+            seen.add(key)

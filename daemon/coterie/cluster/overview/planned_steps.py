@@ -1,4 +1,4 @@
-"""Tells which headings the steps of a job will have in its log, before there are records of them."""
+"""Predicts the log headings of a job's steps from its plan, before step records exist."""
 
 import re
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ _EXPRESSION: Final = re.compile(r"\$\{\{.*?(?:\}\}|$)", re.DOTALL)
 
 @dataclass
 class PlannedSteps:
-    """The steps in the plans of runs, as far as these plans are in `blobs`."""
+    """Reads step titles from the run plans that are stored in `blobs`."""
 
     runs: RunQueries
     blobs: Blobs
@@ -30,7 +30,7 @@ class PlannedSteps:
         self._plans = Plans(self.blobs)
 
     def titles(self, run: str, job: str) -> Sequence[Title]:
-        """The titles of a job's steps, in their order; none where the plan is not here."""
+        """Return the titles of a job's steps in order, or an empty sequence if the plan is not stored locally."""
         submitted = self.runs.get(RunId(run))
         if submitted is None or submitted.submission is None or not self.blobs.has(submitted.submission.op.plan):
             return ()

@@ -1,4 +1,4 @@
-"""Keeps all runs in their order, with what lists are narrowed down by, so that a list of ten thousand is quick."""
+"""A sorted index of all runs and their filter fields, so that listing stays fast with tens of thousands of runs."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
@@ -18,21 +18,21 @@ from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.workers import is_for_workers
 
 NAMES_MAX: Final = 100
-"""The workflows, branches and tags that are offered to narrow a list down to, those of the newest runs."""
+"""The maximum number of workflows, branches and tags to offer as filters, taken from the newest runs."""
 HEARD_MAX: Final = 10_000
 AT_A_TIME: Final = 50
-"""Runs that are looked at before others have their turn: a few milliseconds."""
+"""The number of runs to index (in a few milliseconds) before yielding to other tasks."""
 BRANCHES: Final = "refs/heads/"
 TAGS: Final = "refs/tags/"
 
 Place = tuple[int, RunId]
-"""A run's place in the order: by time, and for one time by id."""
+"""Orders runs by submission time, then by ID."""
 
 
 class RunFilter(NamedTuple):
-    """The wishes for a list of runs; an empty text is no wish. Names ignore case.
+    """The filters for a run list. An empty string matches everything. `workflow` and `text` are case-insensitive.
 
-    `text` may be a part of any name, of the id, of the commit's id and title, or of the submitter's name.
+    `text` matches a substring of any name, the run ID, the commit's SHA or title, or the submitter's name.
     """
 
     status: str = ""
@@ -43,7 +43,7 @@ class RunFilter(NamedTuple):
 
 
 class Names(NamedTuple):
-    """The names that lists can be narrowed down to."""
+    """The values that a run list can be filtered by."""
 
     workflows: tuple[str, ...]
     branches: tuple[str, ...]
@@ -52,7 +52,7 @@ class Names(NamedTuple):
 
 @dataclass(slots=True)
 class Listed:
-    """A run, with what it is found by."""
+    """A run and its searchable fields."""
 
     run: Run
     status: RunStatus
@@ -60,14 +60,14 @@ class Listed:
     branch: str
     tag: str
     words: str = field(repr=False)
-    """The names among which a text is looked for."""
+    """The case-folded names that the `text` filter searches."""
     plan: Cid | None = None
     commit: AboutCommit | None = None
     row: RunRow | None = None
-    """The row of a run that has ended."""
+    """The cached row of a finished run."""
 
     def is_wanted(self, filter_: RunFilter) -> bool:
-        """Does it meet all wishes but that for a text?"""
+        """Return whether the run matches all filters other than `text`."""
         return (
             filter_.status in ("", self.status)
             and filter_.branch in ("", self.branch)
@@ -77,7 +77,7 @@ class Listed:
 
 
 class RunIndex:
-    """The runs of `queries`. It hears of `changes` from the first question on, and looks at them with the next one."""
+    """Indexes the runs in `queries`. It subscribes to `changes` on the first refresh and applies them lazily."""
 
     def __init__(self, queries: RunQueries, changes: Changes[RunId | None]) -> None:
         self._queries = queries
@@ -87,16 +87,16 @@ class RunIndex:
         self._runs = _Runs([], {})
         self._names: Names | None = None
         self.version = 0
-        """Another one whenever anything was told of, be it of a run or not."""
+        """Incremented by each refresh that sees any change, even one that is unrelated to runs."""
         self._turn = trio.Lock()
 
     async def refresh(self) -> None:
-        """Takes in what has changed. The first time, and after the members changed, that is everything."""
+        """Apply the pending changes. The first call, and any call after a membership change, rebuilds the index."""
         async with self._turn:
             self._changes.watchers.add(self._heard)
-            heard, missed = self._heard.take_all()
-            self.version += bool(heard or missed)
-            changed, runs = [each for each in heard if each is not None], self._runs
+            changes, missed = self._heard.take_all()
+            self.version += bool(changes or missed)
+            changed, runs = [run_id for run_id in changes if run_id is not None], self._runs
             if missed or self._epoch is not self._queries.epoch:
                 self._epoch = self._queries.epoch
                 changed, runs = [run.id for run in self._queries.all], _Runs([], {})
@@ -107,42 +107,42 @@ class RunIndex:
             self._runs = runs
 
     def listed(self, run: str) -> Listed:
-        """Finds a run by its whole id. Raises NotFound."""
-        if (found := self._runs.listed.get(RunId(run))) is None:
-            raise NotFound(f"no run {run!r} is listed", "see: coterie workflow list")
-        return found
+        """Return the entry for a full run ID. Raise NotFound if there is none."""
+        if (entry := self._runs.listed.get(RunId(run))) is None:
+            raise NotFound(f"run {run!r} is not in the run list", "see: coterie workflow list")
+        return entry
 
     def newest(self, before: str = "") -> Iterator[Listed]:
-        """The runs, the newest first; with `before` those that are older than that one. Raises NotFound."""
-        order, listed = self._runs
-        at = bisect_left(order, _place(self.listed(before).run)) if before else len(order)
-        found = [listed[id_] for _, id_ in order[:at]]  # they may be refreshed meanwhile
-        return reversed(found)
+        """Iterate over the runs, newest first, optionally only those older than `before`. May raise NotFound."""
+        order, entries = self._runs
+        end = bisect_left(order, _place(self.listed(before).run)) if before else len(order)
+        snapshot = [entries[id_] for _, id_ in order[:end]]  # Copy, because the index may change during iteration.
+        return reversed(snapshot)
 
     def names(self) -> Names:
-        """Lists the names that the newest runs can be narrowed down to."""
+        """Return the workflows, branches and tags of the newest runs."""
         if self._names is None:
-            found: tuple[dict[str, None], ...] = ({}, {}, {})
-            for listed in self.newest():
-                for names, name in zip(found, (listed.workflow, listed.branch, listed.tag), strict=True):
+            options: tuple[dict[str, None], ...] = ({}, {}, {})
+            for entry in self.newest():
+                for names, name in zip(options, (entry.workflow, entry.branch, entry.tag), strict=True):
                     if name and len(names) < NAMES_MAX:
                         names[name] = None
-            self._names = Names(*[tuple(sorted(names, key=str.casefold)) for names in found])
+            self._names = Names(*[tuple(sorted(names, key=str.casefold)) for names in options])
         return self._names
 
     def _take(self, id_: RunId, runs: "_Runs") -> None:
-        run, known = self._queries.get(id_), runs.listed.get(id_)
+        run, entry = self._queries.get(id_), runs.listed.get(id_)
         if run is None or is_for_workers(run):
-            if known is not None:  # it is forgotten
-                del runs.listed[id_], runs.order[bisect_left(runs.order, _place(known.run))]
+            if entry is not None:  # The run has been pruned.
+                del runs.listed[id_], runs.order[bisect_left(runs.order, _place(entry.run))]
                 self._names = None
-        elif known is None:
+        elif entry is None:
             insort(runs.order, _place(run))
             self._names = None
             runs.listed[id_] = _listed(run, self._queries.status(run))
         else:
-            # Another one: whoever makes a row of the one before keeps it there.
-            runs.listed[id_] = replace(known, status=self._queries.status(run), row=None)
+            # Replace the entry, so that a row that is still being built is cached on the stale entry.
+            runs.listed[id_] = replace(entry, status=self._queries.status(run), row=None)
 
 
 class _Runs(NamedTuple):
@@ -151,19 +151,19 @@ class _Runs(NamedTuple):
 
 
 class _LatestChanges(Watcher[RunId | None]):
-    """Remembers some changes; of more it only knows that it missed them: nobody may ask for months."""
+    """Buffers a bounded number of changes and only flags an overflow, since the index may go unused for months."""
 
     has_missed = True
 
     def tell(self, changes: Iterable[RunId | None]) -> None:
-        """Something happened."""
+        """Buffer the changes, or discard the buffer if it overflows."""
         super().tell(changes)
         if len(self.pending) > HEARD_MAX:
             self.pending.clear()
             self.has_missed = True
 
     def take_all(self) -> tuple[list[RunId | None], bool]:
-        """The changes since the last time, and whether there were others."""
+        """Return the changes since the last call, and whether any were discarded."""
         missed, self.has_missed = self.has_missed, False
         return self.take(len(self.pending)), missed
 
@@ -174,15 +174,15 @@ def _place(run: Run) -> Place:
 
 
 def _listed(run: Run, status: RunStatus) -> Listed:
-    """Lists a run by what is known of it without its records."""
+    """Build an index entry from the run's origin, without loading its records."""
     assert run.origin is not None, "only submitted runs are listed"
-    told, ref = run.origin, run.origin.ref
-    occasion = "" if told.occasion is None else told.occasion.key
+    origin, ref = run.origin, run.origin.ref
+    trigger_key = "" if origin.occasion is None else origin.occasion.key
     return Listed(
         run,
         status,
-        told.workflow,
+        origin.workflow,
         ref.removeprefix(BRANCHES) if ref.startswith(BRANCHES) else "",
         ref.removeprefix(TAGS) if ref.startswith(TAGS) else "",
-        " ".join((run.id, told.workflow, told.event, ref, occasion)).casefold(),
+        " ".join((run.id, origin.workflow, origin.event, ref, trigger_key)).casefold(),
     )

@@ -1,4 +1,4 @@
-"""Makes the rows of lists: a run on one line, with where it failed, or why it waits."""
+"""Builds the rows of run lists: a one-line summary of each run, with its failure or its reason for waiting."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -18,38 +18,38 @@ from coterie_protocols.scheduling.run import Run
 
 
 class RunRows:
-    """The rows of runs that the index has."""
+    """Builds rows from index entries."""
 
     def __init__(self, service: Service, failures: Failures) -> None:
         self._service = service
         self._replica = service.peer.replica
         self._failures = failures
 
-    async def of(self, listed: Sequence[Listed]) -> tuple[RunRow, ...]:
-        """The rows. Those of runs that have ended are kept: most of a long list is never made again."""
-        rows = {each.run.id: each.row for each in listed if each.row is not None}
-        runs = {run.run: run for run in await self.views([each for each in listed if each.run.id not in rows])}
+    async def of(self, entries: Sequence[Listed]) -> tuple[RunRow, ...]:
+        """Return a row for each entry. The rows of finished runs are cached, so most are built only once."""
+        rows = {entry.run.id: entry.row for entry in entries if entry.row is not None}
+        runs = {run.run: run for run in await self.views([entry for entry in entries if entry.run.id not in rows])}
         await self._failures.look_into(runs.values())
-        return tuple(rows.get(each.run.id) or self._row(each, runs[each.run.id]) for each in listed)
+        return tuple(rows.get(entry.run.id) or self._row(entry, runs[entry.run.id]) for entry in entries)
 
-    async def views(self, listed: Iterable[Listed]) -> list[RunView]:
-        """The runs as they are; others have their turn in between."""
+    async def views(self, entries: Iterable[Listed]) -> list[RunView]:
+        """Return the current view of each run, yielding to other tasks between runs."""
         views: list[RunView] = []
-        for each in listed:
-            views.append(self._view(each.run))
+        for entry in entries:
+            views.append(self._view(entry.run))
             await trio.lowlevel.checkpoint()
         return views
 
-    def _row(self, listed: Listed, run: RunView) -> RunRow:
-        commit = self.commit(listed)
+    def _row(self, entry: Listed, run: RunView) -> RunRow:
+        commit = self.commit(entry)
         waiting = [] if any(job.status == "running" for job in run.jobs) else find_blocked_jobs(run.jobs)
         row = RunRow(
             run=run.run,
             workflow=run.workflow,
             status=run.status,
             event=run.event,
-            branch=listed.branch,
-            tag=listed.tag,
+            branch=entry.branch,
+            tag=entry.tag,
             commit=commit.sha,
             title=commit.title,
             submitter=self._replica.members.name_of(PeerId(run.submitter)),
@@ -60,18 +60,18 @@ class RunRows:
             why=next((job.reason for job in waiting if job.reason), None),
         )
         if run.ended_at is not None and self._failures.is_known(run):
-            listed.row = row
+            entry.row = row
         return row
 
-    def commit(self, listed: Listed) -> AboutCommit:
-        """Reads the commit, as far as it is known here."""
+    def commit(self, entry: Listed) -> AboutCommit:
+        """Return the run's commit, which is empty if the plan is not stored locally."""
         blobs = self._service.blobs
-        if listed.plan is None:
-            assert listed.run.submission is not None, "only submitted runs are listed"
-            listed.plan = listed.run.submission.op.plan
-        if listed.commit is None and blobs.has(listed.plan):
-            listed.commit = commit_in(blobs, listed.plan)
-        return listed.commit or AboutCommit()
+        if entry.plan is None:
+            assert entry.run.submission is not None, "only submitted runs are listed"
+            entry.plan = entry.run.submission.op.plan
+        if entry.commit is None and blobs.has(entry.plan):
+            entry.commit = commit_in(blobs, entry.plan)
+        return entry.commit or AboutCommit()
 
     def _view(self, run: Run) -> RunView:
         return run_view(self._replica, run, self._service.peer.steps, trio.current_time())

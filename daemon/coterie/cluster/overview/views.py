@@ -1,4 +1,4 @@
-"""The answers, as plain data: field by field the JSON of the API. Times are RFC 3339 UTC with milliseconds."""
+"""Overview responses. Fields map directly to JSON keys. Times are RFC 3339 in UTC, with milliseconds."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -10,9 +10,9 @@ from coterie_protocols.scheduling.run import RunStatus
 
 @dataclass(frozen=True, slots=True)
 class FailureView:
-    """The first failure of a run. `line` belongs to `file`, a file of the source; `log_line` to the job's log.
+    """The first failure of a run. `line` is a line of the source file `file`; `log_line` is a line of the job's log.
 
-    What is not known, or not at hand on this machine, is empty or None.
+    Fields that are unknown or unavailable on this machine are empty or null.
     """
 
     job: str
@@ -25,9 +25,9 @@ class FailureView:
 
 @dataclass(frozen=True, slots=True)
 class RunRow:
-    """A run on one line of a list. `jobs` counts them by their status; `why` says what a run waits for.
+    """A one-line summary of a run. `jobs` counts its jobs by status, and `why` is the reason it is waiting.
 
-    `submitter` is the name of the machine; `commit` and `title` are empty where this machine does not know them.
+    `submitter` is a machine name. `commit` and `title` are empty if this machine does not know them.
     """
 
     run: str
@@ -49,9 +49,9 @@ class RunRow:
 
 @dataclass(frozen=True, slots=True)
 class RunRowsView:
-    """A part of the list, the newest first. `next` is what `before` has to be for more.
+    """One page of runs, newest first. Pass `next` as the `before` parameter to get the next page.
 
-    `workflows`, `branches` and `tags` have what the newest runs can be narrowed down to. For `again_s` see NowView.
+    `workflows`, `branches` and `tags` are the filter values that occur in the newest runs. For `again_s`, see NowView.
     """
 
     rows: tuple[RunRow, ...]
@@ -65,8 +65,10 @@ class RunRowsView:
 
 @dataclass(frozen=True, slots=True)
 class JobRow:
-    """A job that runs or waits. `machine` is the name of the `peer` that runs it, `asks` whether it is this machine
-    that may approve it."""
+    """A running or waiting job. `machine` is the name of the `peer` that runs it, and `why` is the reason it waits.
+
+    `asks` is true if the job is waiting for an approval that this machine can give.
+    """
 
     run: str
     workflow: str
@@ -83,11 +85,13 @@ class JobRow:
 
 @dataclass(frozen=True, slots=True)
 class NowView:
-    """The coterie as it is now. The lists are cut; `totals` has how many there are of each, and of the machines without
-    jobs those that are `free`, `draining` or `away`.
+    """The current activity of the coterie.
 
-    `failed` has the runs that failed last, less those whose workflow has succeeded since on the same branch. With
-    `again_s` more may be known of them after so many seconds, though nothing changes.
+    The lists are truncated. `totals` has their full lengths, and the number of idle machines that are `free`,
+    `draining` or offline (`away`).
+
+    `failed` lists the most recent failed runs, except those whose workflow has since succeeded on the same branch. If
+    `again_s` is set, more failure details may be available after that many seconds, without a change event.
     """
 
     machines: tuple[MemberView, ...]
@@ -101,7 +105,7 @@ class NowView:
 
 @dataclass(frozen=True, slots=True)
 class WaitingView:
-    """A job that waits: why, and what stands in the way on the machines that take jobs."""
+    """A waiting job, with the reason (`why`) and what prevents each machine from running it."""
 
     job: str
     status: JobStatus
@@ -111,7 +115,7 @@ class WaitingView:
 
 @dataclass(frozen=True, slots=True)
 class ExplainView:
-    """The reasons why the jobs of a run wait, the first hundred of them."""
+    """The reasons why the jobs of a run are waiting, for up to 100 jobs."""
 
     run: str
     jobs: tuple[WaitingView, ...]
@@ -120,11 +124,11 @@ class ExplainView:
 
 @dataclass(frozen=True, slots=True)
 class LogLinesView:
-    """Lines of a log, each with its time; the first has the number `first`, which stays its own for ever.
+    """A range of timestamped log lines, starting at line number `first`. Line numbers never change.
 
-    `complete` says that there will be no more than `total`. Each of the `groups` has its `name`, `from` and `to`; for
-    a step also its number (`step`) and `status`. Where a machine ran all jobs of a run in one log, the lines of this
-    one begin with `prefix`, after their time.
+    `complete` is true if the log will not grow beyond `total` lines. Each of the `groups` has a `name` and a line range
+    (`from`, `to`); the group of a step also has the step's number (`step`) and `status`. If all jobs of a run share one
+    log, this job's lines have `prefix` after the timestamp.
     """
 
     first: int
@@ -138,7 +142,7 @@ class LogLinesView:
 
 @dataclass(frozen=True, slots=True)
 class LogMatchesView:
-    """The numbers of lines that contain a text; with `more` there are others after the last."""
+    """The numbers of the matching lines. `more` is true if there are further matches after the last one."""
 
     matches: tuple[int, ...]
     more: bool

@@ -1,1 +1,1 @@
-"""Plans, submits and repeats runs of GitHub Actions files, and reads what their jobs left with the peers."""
+"""Plans, submits and reruns GitHub Actions workflows, and fetches job logs and step records from peers."""

@@ -1,4 +1,4 @@
-"""The rules of environments and the approvals that they ask for, as the user of this machine sees them."""
+"""Environment protection rules, and the approvals that this machine can give."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -15,36 +15,38 @@ from coterie_protocols.workflow.environments import EnvironmentRules
 
 @dataclass(frozen=True, slots=True)
 class KeptEnvironments:
-    """Implements `views.Environments`; approvers are members of the coterie."""
+    """Implements `interface.Environments`, resolving approvers to members of the coterie."""
 
     store: EnvironmentStore
     replica: Replica
 
     def list(self) -> tuple[EnvironmentView, ...]:
-        """All environments that have rules."""
-        return tuple(_view(*each) for each in self.store.list())
+        """Return all environments that have rules."""
+        return tuple(_view(*entry) for entry in self.store.list())
 
-    def set(self, wanted: EnvironmentView) -> EnvironmentView:
-        """Replaces the rules of one. Raises UserError, DiskFailed."""
-        approvers = tuple(dict.fromkeys(self._approver(text) for text in wanted.approvers))
-        rules = EnvironmentRules(wanted.branches, wanted.tags, approvers)
-        repository, name = self.store.set(wanted.name, wanted.repository, rules)
+    def set(self, environment: EnvironmentView) -> EnvironmentView:
+        """Replace the rules of an environment. May raise UserError or DiskFailed."""
+        approvers = tuple(dict.fromkeys(self._approver(text) for text in environment.approvers))
+        rules = EnvironmentRules(environment.branches, environment.tags, approvers)
+        repository, name = self.store.set(environment.name, environment.repository, rules)
         return _view(repository, name, rules)
 
     def remove(self, name: str, repository: str = "") -> None:
-        """Forgets the rules of one. Raises NotFound, DiskFailed."""
+        """Delete the rules of an environment. May raise NotFound or DiskFailed."""
         self.store.remove(name, repository)
 
     def _approver(self, text: str) -> PeerId:
-        """A member by its id or its name. The id is kept: any machine may take another's name."""
-        found = [peer for peer in self.replica.members if text in (peer, self.replica.members.name_of(peer))]
-        if not found:
-            raise NotFound(f"no member is called {text!r}", "see: coterie peer list")
-        if len(found) > 1:
-            raise NotFound(f"{len(found)} members are called {text!r}", f"give the id of one: {' or '.join(found)}")
-        if not self.replica.members.may(found[0], "work"):
-            raise UserError(f"{text} has not the role work, and so cannot approve", "name a member that has it")
-        return found[0]
+        """Resolve a member's name or ID to its ID. Rules store IDs, because any machine can adopt another's name."""
+        matches = [peer for peer in self.replica.members if text in (peer, self.replica.members.name_of(peer))]
+        if not matches:
+            raise NotFound(f"member {text!r} not found", "see: coterie peer list")
+        if len(matches) > 1:
+            raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
+        if not self.replica.members.may(matches[0], "work"):
+            raise UserError(
+                f"{text} cannot be an approver: it does not have the `work` role", "choose a member that has this role"
+            )
+        return matches[0]
 
 
 def _view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
@@ -52,7 +54,7 @@ def _view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentVie
 
 
 def approvals_wanted(replica: Replica) -> Iterator[str]:
-    """The runs that wait for an approval by this peer."""
+    """Yield the IDs of the runs that are waiting for this peer's approval."""
     for run in replica.runs.all:
         if not replica.runs.has_ended(run) and any(
             replica.me in gate.approvers for _, gate in replica.runs.pending_approvals(run)
@@ -61,17 +63,25 @@ def approvals_wanted(replica: Replica) -> Iterator[str]:
 
 
 def tasks_to_decide(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
-    """The tasks of a run, or of one job, that wait for an approval by this peer. Raises UserError where none does."""
-    chosen = None if job is None else {spec.id for spec in spec_of(run, job)}
+    """Return the tasks of a run, or of one job, that wait for this peer's approval. Raise UserError if there are
+    none.
+    """
+    selected_ids = None if job is None else {spec.id for spec in spec_of(run, job)}
     waiting = [
-        (spec, gate) for spec, gate in replica.runs.pending_approvals(run) if chosen is None or spec.id in chosen
+        (spec, gate)
+        for spec, gate in replica.runs.pending_approvals(run)
+        if selected_ids is None or spec.id in selected_ids
     ]
-    mine = tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers)
-    if mine:
-        return mine
+    approvable = tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers)
+    if approvable:
+        return approvable
     if not waiting:
-        what = f"the run {run.id}" if job is None else f"{job} of the run {run.id}"
-        raise UserError(f"{what} waits for no approval", f"see: coterie workflow status {run.id}")
-    named = " or ".join(dict.fromkeys(replica.members.name_of(peer) for _, gate in waiting for peer in gate.approvers))
+        subject = f"run {run.id}" if job is None else f"job {job} of run {run.id}"
+        raise UserError(f"{subject} is not waiting for approval", f"see: coterie workflow status {run.id}")
+    approver_names = " or ".join(
+        dict.fromkeys(replica.members.name_of(peer) for _, gate in waiting for peer in gate.approvers)
+    )
     command = run_command("approve", run)
-    raise NotAllowed(f"only {named} may decide about {waiting[0][0].job}", f"there, type: {command}")
+    raise NotAllowed(
+        f"only {approver_names} can approve or reject {waiting[0][0].job}", f"on that machine, run: {command}"
+    )

@@ -1,4 +1,4 @@
-"""Reads the output of a run's jobs, from whichever peer has it."""
+"""Reads job logs from whichever peer has them."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -23,7 +23,7 @@ from coterie_protocols.sync.requests import LogRequest, encode_request
 
 @dataclass(frozen=True, slots=True)
 class RunLogs:
-    """Finds the output of an attempt: in `logs_here` if it ran on this machine, else in a blob or at its peer."""
+    """Reads the log of an attempt from a local log file, from a blob, or from the peer that is running it."""
 
     replica: Replica
     logs_here: Logs
@@ -35,13 +35,13 @@ class RunLogs:
     async def read(
         self, run: Run, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AsyncGenerator[AsyncIterator[bytes]]:
-        """A job's output from whichever peer has it; `attempt` None is the one that counts. Raises NotFound."""
+        """Stream a job's log. If `attempt` is None, use the effective attempt. May raise NotFound."""
         claim = self._attempt(run, self._task(run, job), attempt)
         task, number = claim.op.task, claim.op.attempt
         done = self.replica.runs.result(run, task)
         log = _log_of(claim, done)
         if done is not None and log is None and (spec := run.specs.get(task)) is not None and gate_of(spec) is not None:
-            raise NotFound(f"{spec.job} printed nothing, since it never ran: {done.op.reason}")
+            raise NotFound(f"{spec.job} has no log because it never ran: {done.op.reason}")
         if self._is_in_file(run, claim, log):
             async with closing(self.logs_here.read(run.id, task, number, offset, follow)) as chunks:
                 yield chunks
@@ -55,13 +55,13 @@ class RunLogs:
                 yield chunks
 
     def is_here(self, run: Run, job: str) -> bool:
-        """Has this machine the output that counts? Raises NotFound."""
+        """Return whether the log of the effective attempt is stored on this machine. May raise NotFound."""
         claim = self._attempt(run, self._task(run, job), None)
         log = _log_of(claim, self.replica.runs.result(run, claim.op.task))
         return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
 
     def _is_in_file(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
-        """Is the output in the file of an attempt on this machine, and in no blob here?"""
+        """Return whether the log must be read from a local log file, because no local blob contains it."""
         if not self._ran_here(run, claim) or (log is not None and self.blobs.has(log)):
             return False
         return log is None or self.logs_here.finished(run.id, claim.op.task, claim.op.attempt) is not None
@@ -71,8 +71,8 @@ class RunLogs:
         try:
             await self.copies.need((log,), (worker, *submitter))
         except TryLater:
-            gone = GoneFiles(self.replica, self.blobs, self.network)
-            raise gone.error(f"the log of {task}", log, (worker, *submitter)) from None
+            missing_blobs = GoneFiles(self.replica, self.blobs, self.network)
+            raise missing_blobs.error(f"the log of {task}", log, (worker, *submitter)) from None
 
     def _ran_here(self, run: Run, claim: ClaimRecord) -> bool:
         return claim.author == self.replica.me and self.replica.runs.reused_from(run, claim.op.task) is None
@@ -83,7 +83,7 @@ class RunLogs:
                 async for chunk in chunks:
                     yield chunk
         except Unreachable as error:
-            message = f"the log can't be had from the peer that has it: {error}"
+            message = f"cannot fetch the log from the peer that has it: {error}"
             raise TryLater(message, "try again in a moment; see: coterie peer list") from None
 
     def _task(self, run: Run, job: str) -> str:
@@ -94,22 +94,24 @@ class RunLogs:
             return next(iter(run.specs))
         if specs:
             raise NotFound(f"several jobs match {job!r} in run {run.id}", f"jobs: {some(spec.id for spec in specs)}")
-        raise NotFound(f"no job {job!r} in run {run.id}", names_like(job, [spec.id for spec in run.specs.values()]))
+        raise NotFound(
+            f"job {job!r} not found in run {run.id}", names_like(job, [spec.id for spec in run.specs.values()])
+        )
 
     def _attempt(self, run: Run, task: str, attempt: int | None) -> ClaimRecord:
         claims = run.claims(task)
-        standing = self.replica.runs.task_state(run, task)
-        if attempt is None and standing.claim is not None:
-            ran = standing.done is None or standing.done.op.log is not None
-            before = standing.claim.op.supersedes  # has the output of a job that was given up instead of tried again
-            return next((claim for claim in claims if not ran and claim.cid == before), standing.claim)
-        of_attempt = [claim for claim in claims if claim.op.attempt == attempt]
-        if not of_attempt:
-            what = f"attempt {attempt} of {task}" if attempt else task
-            raise NotFound(f"{what} has no output: nobody has run it", f"see: coterie workflow status {run.id}")
-        return min(of_attempt, key=lambda claim: claim.order)
+        state = self.replica.runs.task_state(run, task)
+        if attempt is None and state.claim is not None:
+            ran = state.done is None or state.done.op.log is not None
+            superseded = state.claim.op.supersedes  # If the job was abandoned, not retried, this claim has its log.
+            return next((claim for claim in claims if not ran and claim.cid == superseded), state.claim)
+        attempt_claims = [claim for claim in claims if claim.op.attempt == attempt]
+        if not attempt_claims:
+            subject = f"attempt {attempt} of {task}" if attempt else task
+            raise NotFound(f"{subject} has no log because it has not started", f"see: coterie workflow status {run.id}")
+        return min(attempt_claims, key=lambda claim: claim.order)
 
 
 def _log_of(claim: ClaimRecord, done: DoneRecord | None) -> Cid | None:
-    """The blob with the output of an attempt, if its result is the one that counts."""
+    """Return the log blob of an attempt, or None unless that attempt produced the task's result."""
     return done.op.log if done is not None and done.op.claim == claim.cid else None

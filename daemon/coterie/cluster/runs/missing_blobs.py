@@ -1,4 +1,4 @@
-"""Says what became of a file that this machine has no longer, and who may still have it."""
+"""Builds errors that explain why a blob is unavailable and which machines may still have it."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -13,27 +13,37 @@ from coterie_protocols.replica.replica import Replica
 
 
 class FileGone(NotFound):
-    """Files of ended runs go at last, and this one has gone."""
+    """A file of a finished run has been deleted by retention."""
 
     code = "file-gone"
 
 
 @dataclass(frozen=True, slots=True)
 class GoneFiles:
-    """Knows what `blobs` had, and who is in reach of the `network`."""
+    """Explains missing blobs, based on local deletion records and on which peers are connected."""
 
     replica: Replica
     blobs: Blobs
     network: Network
 
-    def error(self, what: str, blob: Cid, makers: Iterable[PeerId]) -> UserError:
-        """The error for `what`, as in "the log of build". `makers` had it once, as far as the clock knows."""
+    def error(self, description: str, blob: Cid, holders: Iterable[PeerId]) -> UserError:
+        """Return the error for a missing blob.
+
+        `description` names the blob, as in "the log of build". `holders` are the peers that once had it, according to
+        the clock.
+        """
         removal = self.blobs.removal_of(blob)
-        told = f"no machine in reach has {what}" if removal is None else f"{what} was removed here {in_words(removal)}"
-        away = [peer for peer in dict.fromkeys(makers) if peer not in (*self.network.connected(), self.replica.me)]
-        if away:
-            names = " and ".join(self.replica.members.name_of(peer) or peer for peer in away)
-            return TryLater(f"{told}; {names}, away now, may still have it", "see: coterie peer list")
+        message = (
+            f"no reachable machine has {description}"
+            if removal is None
+            else f"{description} was deleted from this machine {in_words(removal)}"
+        )
+        offline = [peer for peer in dict.fromkeys(holders) if peer not in (*self.network.connected(), self.replica.me)]
+        if offline:
+            names = " and ".join(self.replica.members.name_of(peer) or peer for peer in offline)
+            return TryLater(f"{message}; {names} (offline) may still have it", "see: coterie peer list")
         if removal is None:
-            return TryLater(told, "it may have gone by age, or those that have it are busy: try again in a moment")
-        return FileGone(told, "what you need for longer is kept by: coterie workflow keep RUN")
+            return TryLater(
+                message, "it may have expired, or the machines that have it may be busy: try again in a moment"
+            )
+        return FileGone(message, "to retain the files of a run for longer, pin it: coterie workflow keep RUN")

@@ -1,4 +1,4 @@
-"""Makes the op that asks again for a run that has ended."""
+"""Builds the op that resubmits a finished run."""
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
@@ -29,13 +29,13 @@ MEMBERS_NAMED_MAX = 5
 
 
 class RunNotEnded(UserError):
-    """Only a run that has ended can run again."""
+    """A run cannot be rerun until it has finished."""
 
     code = "still-runs"
 
 
 class NothingToRepeat(UserError):
-    """The request would repeat no job."""
+    """The request selects no job to rerun."""
 
     code = "nothing-to-repeat"
 
@@ -48,7 +48,7 @@ class SecretsMissing(UserError):
 
 @dataclass(frozen=True, slots=True)
 class Repeater:
-    """Repeats runs on the machine of the holder of `key`."""
+    """Plans reruns on behalf of the local peer, whose signing key is `key`."""
 
     key: SigningKey
     replica: Replica
@@ -57,12 +57,13 @@ class Repeater:
     values: KeptValues
 
     async def submission(self, run: Run, request: RerunRequest) -> Submit:
-        """The op that asks for an ended run again, with the same plan, source tree and values. Raises UserError."""
-        assert run.submission is not None, "only submitted runs are found"
+        """Build the op that reruns `run` with the same plan, source, secrets and variables. May raise UserError."""
+        assert run.submission is not None, "lookups return only submitted runs"
         if not self.replica.runs.has_ended(run):
             raise RunNotEnded(
-                f"the run {run.id} is still running",
-                f"wait for its end: coterie workflow watch {run.id}; or end it: coterie workflow cancel {run.id}",
+                f"run {run.id} is still running",
+                f"wait for it with `coterie workflow watch {run.id}`, or cancel it with `coterie workflow cancel "
+                f"{run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
         submission = await self._plan_of(op, author)
@@ -70,87 +71,92 @@ class Repeater:
         rerun = Rerun(run.id, attempt, request.failed, job)
         self._check(run, rerun)
         secrets = self._sealed_anew(submission, author, request)
-        plan = op.plan  # which others have: they need not have it from this machine before it is switched off
+        plan = op.plan  # Other peers already have this blob, so the rerun does not need this machine to stay online.
         if secrets != submission.secrets:
             plan = self.blobs.put(submission_to_bytes(replace(submission, secrets=secrets)))
-        again = replace(
+        rerun_op = replace(
             op,
             plan=plan,
             tasks=self.replica.runs.rerun_specs(op.tasks, run, rerun),
             occasion=None,
             rerun=rerun,
         )
-        return with_facts(again, submission)
+        return with_facts(rerun_op, submission)
 
     async def _plan_of(self, op: Submit, author: PeerId) -> Submission:
-        """The plan of a run, once this machine has it and the source tree: others get them from here."""
+        """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""
         try:
             await self.copies.need(blobs_of(op), (author,))
             return decode_submission_untrusted(self.blobs.content(op.plan))
         except TryLater as error:
-            message = f"the plan or the source tree of the run is not in reach: {error.message}"
-            raise TryLater(message, "see: coterie peer list; or submit the workflow anew") from None
+            message = f"cannot fetch the run's plan or source tree: {error.message}"
+            raise TryLater(message, "check `coterie peer list`, or submit the workflow again") from None
         except BadMessage as error:
-            raise UserError(f"the plan of the run cannot be read: {error}", "submit the workflow anew") from None
+            raise UserError(f"cannot read the run's plan: {error}", "submit the workflow again") from None
 
     def _check(self, run: Run, rerun: Rerun) -> None:
-        """Raises NothingToRepeat where the rerun would run no job."""
+        """Raise NothingToRerun if the rerun would not run any job."""
         assert run.submission is not None
         if not (rerun.failed or rerun.job):
             return
         if run.submission.op.placement == "run":
-            message = "its jobs ran together on one machine (--placement run), and run again only together"
+            message = "the run's jobs ran together on one machine (--placement run), so they can only be rerun together"
             raise NothingToRepeat(message, f"coterie workflow rerun {run.id}")
         views = [self.replica.runs.task(run, task) for task in self.replica.runs.tasks_to_rerun(run, rerun)]
         if not views:
             raise NothingToRepeat(
-                f"nothing of the run {run.id} failed", f"run all of it: coterie workflow rerun {run.id}"
+                f"run {run.id} has no failed jobs", f"to rerun all jobs: coterie workflow rerun {run.id}"
             )
-        chosen = [view for view in views if rerun.job in (view.spec.id, view.spec.job)]
-        if chosen and all(view.status == "skipped" and view.done is None for view in chosen):
+        selected = [view for view in views if rerun.job in (view.spec.id, view.spec.job)]
+        if selected and all(view.status == "skipped" and view.done is None for view in selected):
             raise NothingToRepeat(
-                f"{rerun.job} would be skipped again: {chosen[0].reason}", "run that again, and it follows by itself"
+                f"{rerun.job} would be skipped again: {selected[0].reason}",
+                "rerun the job that it depends on, which also reruns this job",
             )
 
     def _chosen(self, run: Run, submission: Submission, job: str | None) -> str:
-        """The job's key, or the id of one cell, of the job that the user names. Raises NotFound."""
+        """Resolve the user's job name to a job key, or to the ID of one matrix job. May raise NotFound."""
         if job is None:
             return ""
-        known = job in run.specs or any(spec.job == job for spec in run.specs.values())
-        named = [] if known else [run.specs[id] for name, id in self._names(run, submission) if name == job]
-        specs = named or spec_of(run, job)
+        is_exact = job in run.specs or any(spec.job == job for spec in run.specs.values())
+        name_matches = [] if is_exact else [run.specs[id] for name, id in self._names(run, submission) if name == job]
+        specs = name_matches or spec_of(run, job)
         if len(specs) == 1:
             return specs[0].id
         keys = {spec.job for spec in specs}
-        if len(keys) == 1 and (named or job in keys):
+        if len(keys) == 1 and (name_matches or job in keys):
             return keys.pop()
-        listed = ", ".join(spec.id for spec in specs or run.specs.values())
-        raise NotFound(f"{'several jobs match' if specs else 'no job'} {job!r} in run {run.id}", f"jobs: {listed}")
+        job_ids = ", ".join(spec.id for spec in specs or run.specs.values())
+        raise NotFound(
+            f"{'several jobs match' if specs else 'no job matches'} {job!r} in run {run.id}", f"jobs: {job_ids}"
+        )
 
     def _names(self, run: Run, submission: Submission) -> Iterator[tuple[str, str]]:
-        """The workflow's name for each job, and its id."""
+        """Yield the display name and ID of each job."""
         for job in submission.plan.jobs:
-            cells = [spec for spec in run.specs.values() if spec.job == job.job]
+            matrix_jobs = [spec for spec in run.specs.values() if spec.job == job.job]
             planned: tuple[PlannedJob, ...] = (job,)
-            if job.deferred and cells:
+            if job.deferred and matrix_jobs:
                 with suppress(UserError):
-                    needs = self.replica.runs.need_results(run, cells[0])
+                    needs = self.replica.runs.need_results(run, matrix_jobs[0])
                     planned = expand_job(submission, job.job, needs_context(needs))
-            yield from ((each.name, each.id) for each in planned if each.id in run.specs)
+            yield from ((planned_job.name, planned_job.id) for planned_job in planned if planned_job.id in run.specs)
 
     # -- secrets --------------------------------------------------------------------------------------------------
 
     def _sealed_anew(self, submission: Submission, author: PeerId, request: RerunRequest) -> str:
-        """The secrets of the run, for the members that may work now, with those that are given over them."""
+        """Return the run's secrets, with the request's overrides, sealed for the current members with the `work`
+        role.
+        """
         used = values_used(submission.files.values())
         workers = self.replica.members.with_role("work")
         if not request.secrets and (not submission.secrets or self._may_stay(submission.secrets, author, workers)):
             return submission.secrets
-        earlier = self._secrets_of(submission, author, used, request)
-        return self.values.sealed_secrets(used, request.secrets, self.key.peer_id, workers, earlier)
+        original = self._secrets_of(submission, author, used, request)
+        return self.values.sealed_secrets(used, request.secrets, self.key.peer_id, workers, original)
 
     def _may_stay(self, sealed: str, author: PeerId, workers: Collection[PeerId]) -> bool:
-        """Was it this machine that sealed them, for all that may work now?"""
+        """Return whether this machine sealed the secrets, and all current workers are recipients."""
         try:
             return author == self.key.peer_id and recipients_untrusted(sealed).issuperset(workers)
         except BadMessage:
@@ -162,36 +168,36 @@ class Repeater:
         try:
             return open_sealed_untrusted(submission.secrets, author, self.key)
         except BadMessage as error:
-            raise UserError(f"the secrets of the run cannot be read: {error}", "submit the workflow anew") from None
+            raise UserError(f"cannot read the run's secrets: {error}", "submit the workflow again") from None
         except NotSealedForUs:
-            kept = self.values.secrets.scoped() if author == self.key.peer_id else {}
-        # The plan does not tell of which repository it is, so any name that one has a value of may mean another here.
-        bound = self.values.secrets.bound_names() if author == self.key.peer_id else frozenset[str]()
-        ruled = self.values.environments.names()  # it does not tell either which ones were open to the run
-        kept = {
-            scope: {name: inner[name] for name in inner if name not in bound}
-            for scope, inner in kept.items()
-            if scope not in ruled
+            stored = self.values.secrets.scoped() if author == self.key.peer_id else {}
+        # The plan does not record its repository, so a name that any repository overrides is ambiguous.
+        repository_scoped = self.values.secrets.bound_names() if author == self.key.peer_id else frozenset[str]()
+        protected = self.values.environments.names()  # Nor does it record the allowed environments.
+        stored = {
+            scope: {name: values[name] for name in values if name not in repository_scoped}
+            for scope, values in stored.items()
+            if scope not in protected
         }
-        had = {name.upper() for name in request.secrets}.union(*kept.values())
-        lacking = (used.secrets | (bound if ALL in used.secrets else set())) - had - {ALL, TOKEN_NAME}
-        if lacking or not had:
-            raise self._missing(submission, lacking)
-        return kept
+        available = {name.upper() for name in request.secrets}.union(*stored.values())
+        missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - available - {ALL, TOKEN_NAME}
+        if missing or not available:
+            raise self._missing(submission, missing)
+        return stored
 
-    def _missing(self, submission: Submission, lacking: set[str]) -> SecretsMissing:
+    def _missing(self, submission: Submission, missing: set[str]) -> SecretsMissing:
         holders = recipients_untrusted(submission.secrets)
         names = [self.replica.members.name_of(peer) or peer for peer in self.replica.members if peer in holders]
-        where = f"rerun it on {' or '.join(names[:MEMBERS_NAMED_MAX])}, " if names else ""
-        again = " ".join(f"--secret {name}" for name in sorted(lacking)) or "--secret or --secret-file"
-        what = f" ({', '.join(sorted(lacking))})" if lacking else ""
+        rerun_hint = f"rerun it on {' or '.join(names[:MEMBERS_NAMED_MAX])}, " if names else ""
+        options = " ".join(f"--secret {name}" for name in sorted(missing)) or "--secret or --secret-file"
+        missing_names = f" ({', '.join(sorted(missing))})" if missing else ""
         return SecretsMissing(
-            f"the secrets of the run{what} were sealed for members that could work then, and this one could not",
-            f"{where}or give them again: {again}".removeprefix("or "),
+            f"cannot decrypt the run's secrets{missing_names}: they were sealed before this machine could run jobs",
+            f"{rerun_hint}or provide them again: {options}".removeprefix("or "),
         )
 
 
 def kept_blobs(run: Run, runs: RunQueries) -> list[Cid]:
-    """The logs and artifacts of the jobs that a rerun keeps."""
-    dones = runs.results(run)
-    return [blob for done in dones for blob in blobs_of(done.op)]
+    """Return the logs and artifacts of the jobs whose results a rerun reuses."""
+    results = runs.results(run)
+    return [blob for done in results for blob in blobs_of(done.op)]

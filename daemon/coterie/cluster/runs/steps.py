@@ -1,4 +1,4 @@
-"""Collects the outcomes of a run's steps from the records that its tasks left with several peers."""
+"""Collects the step results of a run from the records stored on the peers that ran its tasks."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -18,32 +18,36 @@ from coterie_protocols.scheduling.task import DoneRecord
 
 AT_ONCE: Final = 8
 WAIT_S: Final = 5.0
-"""The time for records that another peer has: a run is shown without them rather than late."""
+"""The timeout for fetching records from other peers. After it, the run is returned without them."""
 
 
-async def steps_of_run(run: Run, runs: RunQueries, blobs: Blobs, copies: Copies) -> tuple[JobStepsView, ...]:
-    """The jobs that have ended and ran steps, in the order of the run. What cannot be had says why in `missing`."""
-    dones = runs.results(run)
-    records = [done for done in dones if done.op.steps is not None]
-    found: dict[str, tuple[JobStepsView, ...]] = {}
-    room = trio.CapacityLimiter(AT_ONCE)
+async def steps_of_run(run: Run, runs: RunQueries, blobs: Blobs, blob_fetcher: Copies) -> tuple[JobStepsView, ...]:
+    """Return the steps of each finished job, in run order. If a job's records are unavailable, `missing` says why."""
+    results = runs.results(run)
+    records = [done for done in results if done.op.steps is not None]
+    views_by_task: dict[str, tuple[JobStepsView, ...]] = {}
+    limiter = trio.CapacityLimiter(AT_ONCE)
 
-    async def bring(done: DoneRecord) -> None:
-        async with room:
-            found[done.op.task] = await _brought(done, blobs, copies)
+    async def fetch(done: DoneRecord) -> None:
+        async with limiter:
+            views_by_task[done.op.task] = await _brought(done, blobs, blob_fetcher)
 
     with trio.move_on_after(WAIT_S):
         async with trio.open_nursery() as nursery:
             for done in records:
-                nursery.start_soon(bring, done)
-    late = "the peer that has them did not answer in time"
-    return tuple(view for done in records for view in found.get(done.op.task, (JobStepsView(done.op.task, (), late),)))
+                nursery.start_soon(fetch, done)
+    timeout_reason = "the peer that has them did not respond in time"
+    return tuple(
+        view
+        for done in records
+        for view in views_by_task.get(done.op.task, (JobStepsView(done.op.task, (), timeout_reason),))
+    )
 
 
-async def _brought(done: DoneRecord, blobs: Blobs, copies: Copies) -> tuple[JobStepsView, ...]:
+async def _brought(done: DoneRecord, blobs: Blobs, blob_fetcher: Copies) -> tuple[JobStepsView, ...]:
     assert done.op.steps is not None
     try:
-        await copies.need((done.op.steps,), (done.header.author,))
+        await blob_fetcher.need((done.op.steps,), (done.header.author,))
         jobs = decode_steps_untrusted(blobs.content(done.op.steps))
     except (UserError, BadMessage) as error:
         return (JobStepsView(done.op.task, (), str(error)),)
@@ -65,7 +69,7 @@ def _step_view(step: StepRecord) -> StepView:
 
 
 def without_summaries(jobs: Iterable[JobStepsView]) -> tuple[JobStepsView, ...]:
-    """The jobs without the summaries of steps, which may be long. What was left out is None."""
+    """Return the jobs with every non-empty step summary replaced by None, because summaries can be long."""
     return tuple(
         replace(job, steps=tuple(replace(step, summary=None if step.summary else "") for step in job.steps))
         for job in jobs

@@ -1,4 +1,4 @@
-"""Makes the op that the clock keeps of what the user asks for: plans a workflow and stores its plan."""
+"""Turns a submission request into a `Submit` op: plans the workflow and stores the plan."""
 
 import secrets
 import tempfile
@@ -39,8 +39,8 @@ from coterie_protocols.workflow.values_used import ALL, Scoped, values_for, valu
 
 TITLE_CHARS_MAX: Final = 256
 LIMIT_HINTS: Final = {
-    QUEUED: "wait until some have ended, or cancel some: coterie workflow cancel RUN",
-    DISK: "ask the owner of a machine for more (`limits` in its setting `policy`), or let your own machine work",
+    QUEUED: "wait for some runs to finish, or cancel some: coterie workflow cancel RUN",
+    DISK: "ask a machine's owner to raise `limits` in its `policy` setting, or run jobs on your own machine",
 }
 
 log = structlog.get_logger(__name__)
@@ -48,9 +48,9 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SentValues:
-    """The values that are sent along with a run: variables by environment, and secrets that its submitter sealed.
+    """The variables (by environment) and the sealed secrets that are sent with a run.
 
-    `rules` are those of the environments that its workflow names.
+    `rules` are the protection rules of the environments that the workflow references.
     """
 
     variables: Scoped = field(default_factory=dict[str, Mapping[str, str]])
@@ -59,56 +59,59 @@ class SentValues:
 
 
 class Submitter:
-    """Puts together what goes along with a run of this machine's user."""
+    """Assembles the workflow files, secrets and variables of the runs that are submitted on this machine."""
 
     def __init__(
-        self, replica: Replica, blobs: Blobs, values: KeptValues, sources: ActionSources, folder: Path
+        self, replica: Replica, blobs: Blobs, values: KeptValues, sources: ActionSources, work_dir: Path
     ) -> None:
-        """`sources` have the reusable workflows of other repositories, which are laid out below `folder`."""
+        """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`."""
         self._replica = replica
         self._blobs = blobs
         self._values = values
         self._sources = sources
-        self._folder = folder
+        self._folder = work_dir
 
-    async def submission(self, request: SubmitRequest, source: Cid | None, occasion: Occasion | None = None) -> Submit:
-        """The op that asks for a run. Raises InvalidWorkflow, UserError."""
+    async def submission(
+        self, request: SubmitRequest, source: Cid | None, trigger_key: Occasion | None = None
+    ) -> Submit:
+        """Build the op that submits a run. May raise InvalidWorkflow or UserError."""
         request = await self.complete(with_event_facts(request))
-        return planned(request, source, self._blobs, self.carried(request), self._replica.runs, occasion)
+        return planned(request, source, self._blobs, self.carried(request), self._replica.runs, trigger_key)
 
     async def complete(self, request: SubmitRequest) -> SubmitRequest:
-        """The request with all reusable workflows that it calls, also those of other repositories. Raises UserError."""
+        """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
         if WORKFLOWS not in request.text and not request.files:
             return replace(request, files={})
         self._folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=self._folder) as aside:
-            files = await called_files(request.text, request.files.get, self._sources, Path(aside), log.info)
+        with tempfile.TemporaryDirectory(dir=self._folder) as staging_dir:
+            files = await called_files(request.text, request.files.get, self._sources, Path(staging_dir), log.info)
         return replace(request, files=files)
 
     def carried(self, request: SubmitRequest, *, by_others: bool = False) -> SentValues:
-        """The variables and secrets that a run can read, and no others: none of another repository.
+        """Return only the variables and secrets that the run can read, excluding those of other repositories.
 
-        The secrets are sealed for the members that may work; with `by_others` also for those that may submit it.
+        Secrets are sealed for the members with the `work` role. With `for_registration`, they are also sealed for the
+        members with the `submit` role, which may start the workflow later.
         """
         used = values_used((request.text, *request.files.values()))
         members = self._replica.members
         readers = members.with_role("work", "submit") if by_others else members.with_role("work")
-        kept, names = self._values, used.environments
-        known = kept.environments.applying(request.repositories)
-        rules = {name: known[name] for name in known if name in names or ALL in names}
-        # Only who starts the runs of a registered workflow knows of which ref and event they are.
+        stores, names = self._values, used.environments
+        all_rules = stores.environments.applying(request.repositories)
+        rules = {name: all_rules[name] for name in all_rules if name in names or ALL in names}
+        # For a registered workflow, the ref and the event are not known until a run starts.
         access = Access() if by_others else access_of(rules, request.event, request.payload, request.git)
-        variables = access.variables(kept.all_variables(request.variables, request.repositories))
-        secrets = access.secrets(kept.secrets.scoped(request.repositories))
+        variables = access.variables(stores.all_variables(request.variables, request.repositories))
+        secrets = access.secrets(stores.secrets.scoped(request.repositories))
         return SentValues(
             used.needed_variables(variables),
-            kept.sealed_secrets(used, request.secrets, self._replica.me, readers, secrets),
+            stores.sealed_secrets(used, request.secrets, self._replica.me, readers, secrets),
             rules,
         )
 
 
 def with_event_facts(request: SubmitRequest) -> SubmitRequest:
-    """The request with a payload that tells of its pull request, and with the ref that its event has by its payload."""
+    """Complete the request's pull request payload, and derive its git ref from the event and the payload."""
     payload = pull_request_payload(request.event, request.payload, request.git)
     return replace(request, payload=payload, git=git_of(request.event, payload, request.git))
 
@@ -117,20 +120,20 @@ def planned(
     request: SubmitRequest,
     source: Cid | None,
     blobs: Blobs,
-    carried: SentValues,
+    run_values: SentValues,
     runs: RunQueries,
-    occasion: Occasion | None = None,
+    trigger_key: Occasion | None = None,
 ) -> Submit:
-    """The submission of a run, whose source tree is the blob `source`. Raises InvalidWorkflow, UserError.
+    """Plan a run whose source tree is the blob `source`, and return its op. May raise InvalidWorkflow or UserError.
 
-    Inputs belong to `workflow_dispatch`; a registered workflow has those that it was registered with on every event.
+    Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
     """
-    access = access_of(carried.rules, request.event, request.payload, request.git)
+    access = access_of(run_values.rules, request.event, request.payload, request.git)
     file = repository_told(request.git), request.file
     number = runs.next_number(*file)
     request = replace(request, git={"run_number": str(number), **request.git})
     with collection_paused():
-        submission = access.told_to(_submission(request, carried, always=occasion is not None))
+        submission = access.told_to(_submission(request, run_values, always=trigger_key is not None))
         gates = gates_of(submission, access.asking)
     plan = submission.plan
     op = Submit(
@@ -145,34 +148,36 @@ def planned(
         retries=request.retries,
         tasks=task_specs(plan, request.placement, gates),
         group=group_of(plan.concurrency),
-        occasion=occasion,
+        occasion=trigger_key,
     )
     return with_facts(op, submission)
 
 
 def with_facts(op: Submit, submission: Submission) -> Submit:
-    """The op with what policies ask for, as far as there is room for it."""
+    """Attach the facts that policies evaluate, dropping actions and then tags if the op would exceed its limits."""
     facts = tellable(run_facts(submission, op.placement))
-    less = replace(facts, actions=None)
-    told = (replace(op, facts=each) for each in (facts, less, replace(less, tags={})))
-    return next((each for each in told if not objection(each)), op)
+    without_actions = replace(facts, actions=None)
+    candidates = (
+        replace(op, facts=candidate) for candidate in (facts, without_actions, replace(without_actions, tags={}))
+    )
+    return next((candidate for candidate in candidates if not objection(candidate)), op)
 
 
-def _submission(request: SubmitRequest, carried: SentValues, *, always: bool) -> Submission:
-    """The plan and all that goes along with it. `always` lets inputs go with every event."""
+def _submission(request: SubmitRequest, run_values: SentValues, *, always: bool) -> Submission:
+    """Build the plan and its context. With `allow_inputs`, inputs are accepted for any event."""
     workflow, reading, needs = read_workflow(request.file, request.text, request.files)
     event = event_of(request.file, workflow, request.event)
     if request.inputs and event != DISPATCH and not always:
-        raise UserError(f"The event {event} takes no inputs", f"Inputs belong to {DISPATCH}")
+        raise UserError(f"the event {event} does not accept inputs", f"inputs require the {DISPATCH} event")
     inputs = typed_inputs(workflow.inputs, request.inputs) if event == DISPATCH or request.inputs else {}
     git = {"run_id": _run_id(), **request.git}
     payload = complete_payload(event, request.payload, git, request.file, inputs)
-    known: dict[str, Json] = {
+    contexts: dict[str, Json] = {
         "github": {"workflow": workflow.name or request.file, **known_github(event, payload, git)},
         "inputs": inputs,
-        "vars": dict(values_for(carried.variables, "")),
+        "vars": dict(values_for(run_values.variables, "")),
     }
-    plan = plan_jobs(request.file, workflow, reading, needs, known)
+    plan = plan_jobs(request.file, workflow, reading, needs, contexts)
     submission = Submission(
         plan=plan,
         event=event,
@@ -180,41 +185,41 @@ def _submission(request: SubmitRequest, carried: SentValues, *, always: bool) ->
         inputs=inputs,
         git=git,
         files={**request.files, plan.file: request.text},
-        variables=carried.variables,
-        secrets=carried.secrets,
+        variables=run_values.variables,
+        secrets=run_values.secrets,
     )
     jobs = tuple(with_called_labels(submission, job) for job in plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))
 
 
 def _run_id() -> str:
-    """Stands in for the run's id until the clock gives it one: concurrency groups are often made unique by it."""
+    """Return a stand-in for the run ID, which is not assigned yet. Concurrency groups often use it for uniqueness."""
     return str(secrets.randbits(48))
 
 
 class LimitReached(TryLater):
-    """No machine takes a run, since its submitter has used up its share of each."""
+    """No machine accepts a run, because its submitter has reached a per-member limit on each of them."""
 
     code = "limit-reached"
 
 
 def require_takers(op: Submit, replica: Replica) -> None:
-    """Raises LimitReached where some task of a run of our own finds machines, and we have reached a limit on each."""
+    """Raise LimitReached if this peer has reached a limit on every machine that could run one of the op's tasks."""
     reached = {peer: replica.capacity.limits_at(peer, replica.me, DISK, QUEUED) for peer in replica.members}
-    limits = {peer: each for peer, each in reached.items() if each}
+    limits = {peer: usage for peer, usage in reached.items() if usage}
     for spec in op.tasks if limits else ():
-        fitting = [peer for peer in replica.members if _fits(peer, op, spec, replica)]
-        if fitting and limits.keys() >= set(fitting):
-            told = "; ".join(
-                sorted(f"{replica.members.name_of(peer)}: {limits_in_words(limits[peer])}" for peer in fitting)
+        eligible = [peer for peer in replica.members if _fits(peer, op, spec, replica)]
+        if eligible and limits.keys() >= set(eligible):
+            details = "; ".join(
+                sorted(f"{replica.members.name_of(peer)}: {limits_in_words(limits[peer])}" for peer in eligible)
             )
-            kinds = {each.limit for peer in fitting for each in limits[peer]}
+            kinds = {usage.limit for peer in eligible for usage in limits[peer]}
             hint = "; or ".join(hint for limit, hint in LIMIT_HINTS.items() if limit in kinds)
-            raise LimitReached(f"no machine takes {spec.id} now: you have reached your limits ({told})", hint)
+            raise LimitReached(f"no machine can accept {spec.id} now: you have reached your limits ({details})", hint)
 
 
 def _fits(peer: PeerId, op: Submit, spec: TaskSpec, replica: Replica) -> bool:
-    """Would a machine run the task, if it were not for limits?"""
+    """Return whether the machine would accept the task, ignoring per-member limits."""
     capacity = replica.capacity
     works = replica.members.may(peer, "work") and capacity.slots_of(peer) > 0
     return (

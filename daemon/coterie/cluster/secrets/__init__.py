@@ -1,1 +1,1 @@
-"""Keeps the secrets, variables and rules of environments of this machine's user, in private files."""
+"""Stores this machine's secrets, variables and environment protection rules in private files."""

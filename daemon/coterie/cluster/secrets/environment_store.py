@@ -1,4 +1,4 @@
-"""The rules that this machine's user set for deployment environments, by repository: one private file."""
+"""Stores environment protection rules by repository, in one private file."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -23,23 +23,23 @@ from coterie_protocols.workflow.value_names import BadValue, checked_environment
 
 FORMAT: Final = "coterie.environments/1"
 NAME_CHARS_MAX: Final = 200
-"""Labels of the runs that wait for an approval hold the name, and have 256 characters at most."""
+"""The name becomes part of a label on jobs that wait for approval, and labels are limited to 256 characters."""
 _NO_RULES: Final[Rules] = {}
 
 
 class EnvironmentStore:
-    """The rules in the file `path`. Every change is durable when the call returns.
+    """Stores environment rules in the file `path`. Every change is durable when the call returns.
 
-    Repositories are given in any spelling that `repository_name` takes, or as OPEN, which stands for all.
+    A repository can be given in any form that `repository_name` accepts, or as ALL_REPOSITORIES.
     """
 
     def __init__(self, path: Path) -> None:
-        """Raises UserError where the file is there and cannot be read."""
+        """Load the file. Raise UserError if it exists but cannot be read."""
         self._path = path
         self._kept = _read(path)
 
     def list(self) -> tuple[tuple[str, str, EnvironmentRules], ...]:
-        """Repository, name and rules of each environment, those first that hold for all repositories."""
+        """Return (repository, name, rules) for each environment, starting with those for all repositories."""
         return tuple(
             (repository, name, rules)
             for repository, environments in sorted(self._kept.items())
@@ -47,60 +47,76 @@ class EnvironmentStore:
         )
 
     def applying(self, repositories: Iterable[str] = ()) -> Rules:
-        """The rules for runs of a repository with these names: its own, the last name first, else those for all."""
+        """Return the rules for a repository with the given names.
+
+        Repository rules override the rules for all repositories, and later names override earlier ones.
+        """
         merged: dict[str, EnvironmentRules] = {}
         for repository in (OPEN, *repositories):
             merged.update(self._kept.get(repository, _NO_RULES))
         return merged
 
     def names(self) -> frozenset[str]:
-        """The environments that have rules, for whichever repository."""
+        """Return the names of the environments that have rules in any repository."""
         return frozenset(name for environments in self._kept.values() for name in environments)
 
     def set(self, name: str, repository: str, rules: EnvironmentRules) -> tuple[str, str]:
-        """Gives an environment these rules in the place of those that it had; returns how repository and environment
-        are called. Raises BadValue, DiskFailed."""
+        """Replace the rules of an environment. May raise BadValue or DiskFailed.
+
+        Return the normalized names of the repository and the environment.
+        """
         name, repository = _checked(name, rules), self._known(repository)
         environments = self._kept.get(repository, _NO_RULES)
         if name not in environments and len(environments) >= ENVIRONMENTS_MAX:
-            raise BadValue(f"{ENVIRONMENTS_MAX} environments have rules already", "see: coterie environment list")
+            raise BadValue(
+                f"the limit of {ENVIRONMENTS_MAX} environments with rules has been reached",
+                "see: coterie environment list",
+            )
         if repository not in self._kept and len(self._kept) > REPOSITORIES_MAX:
-            raise BadValue(f"{REPOSITORIES_MAX} repositories have rules already", "see: coterie environment list")
+            raise BadValue(
+                f"the limit of {REPOSITORIES_MAX} repositories with rules has been reached",
+                "see: coterie environment list",
+            )
         self._write({**self._kept, repository: {**environments, name: rules}})
         return repository, name
 
     def remove(self, name: str, repository: str = OPEN) -> None:
-        """Forgets the rules of an environment. Raises NotFound, DiskFailed."""
+        """Delete the rules of an environment. May raise NotFound or DiskFailed."""
         name, repository = checked_environment(name), self._known(repository)
         environments = dict(self._kept.get(repository, _NO_RULES))
         if environments.pop(name, None) is None:
-            whose = f" in the repository {repository}" if repository else ""
-            raise NotFound(f"the environment {name} has no rules{whose}", "see: coterie environment list")
+            repository_suffix = f" in the repository {repository}" if repository else ""
+            raise NotFound(f"the environment {name} has no rules{repository_suffix}", "see: coterie environment list")
         self._write({**self._kept, repository: environments})
 
     def _known(self, repository: str) -> str:
-        """The name of a repository, which may also be spelt as `list` shows it."""
+        """Normalize a repository name. Names that `list` returns are accepted unchanged."""
         return repository if repository == OPEN or repository in self._kept else repository_name(repository)
 
-    def _write(self, kept: Mapping[str, Rules]) -> None:
-        kept = {repository: environments for repository, environments in kept.items() if environments}
-        document = {"format": FORMAT, "repositories": {name: rules_to_value(rules) for name, rules in kept.items()}}
+    def _write(self, rules_by_repository: Mapping[str, Rules]) -> None:
+        rules_by_repository = {
+            repository: environments for repository, environments in rules_by_repository.items() if environments
+        }
+        document = {
+            "format": FORMAT,
+            "repositories": {name: rules_to_value(rules) for name, rules in rules_by_repository.items()},
+        }
         write_file_durably(self._path, json.dumps(document, indent=1).encode())
-        self._kept = kept
+        self._kept = rules_by_repository
 
 
 def _checked(name: str, rules: EnvironmentRules) -> str:
     name = checked_environment(name)
     if not name or len(name) > NAME_CHARS_MAX:
-        raise BadValue(f"{name[:80]!r} is no name for an environment", f"use 1 to {NAME_CHARS_MAX} characters")
+        raise BadValue(f"invalid environment name {name[:80]!r}", f"use 1 to {NAME_CHARS_MAX} characters")
     if not (rules.branches or rules.tags or rules.approvers):
-        raise BadValue(f"no rule is given for the environment {name}", "give --branch, --tag or --approver")
+        raise BadValue(f"no rules were specified for the environment {name}", "use --branch, --tag or --approver")
     if len(rules.approvers) > APPROVERS_MAX or max(len(rules.branches), len(rules.tags)) > PATTERNS_MAX:
-        limits = f"{APPROVERS_MAX} approvers, {PATTERNS_MAX} branches and as many tags"
-        raise BadValue(f"the environment {name} has too many rules", f"it can have {limits}")
+        limits = f"{APPROVERS_MAX} approvers, {PATTERNS_MAX} branch patterns and {PATTERNS_MAX} tag patterns"
+        raise BadValue(f"the environment {name} has too many rules", f"the limits are {limits}")
     for pattern in (*rules.branches, *rules.tags):
         if problem := pattern_problem(pattern):
-            raise BadValue(problem, "see the filter patterns of GitHub Actions")
+            raise BadValue(problem, "see the filter pattern syntax of GitHub Actions")
     return name
 
 
@@ -111,14 +127,14 @@ def _read(path: Path) -> Mapping[str, Rules]:
     except FileNotFoundError:
         return {}
     try:
-        f = Fields(json.loads(data), "environments")
-        require_known_format(path, f.text("format"), FORMAT)
-        if f.text("format") != FORMAT:
-            raise BadMessage("another format")
-        return f.mapping("repositories", REPOSITORIES_MAX + 1, _environments_of)
+        fields = Fields(json.loads(data), "environments")
+        require_known_format(path, fields.text("format"), FORMAT)
+        if fields.text("format") != FORMAT:
+            raise BadMessage("unsupported format")
+        return fields.mapping("repositories", REPOSITORIES_MAX + 1, _environments_of)
     except (ValueError, RecursionError, BadMessage):
-        hint = "restore it from a backup, or remove it and set the rules again"
-        raise UserError(f"{path} does not hold the rules of environments", hint) from None
+        hint = "restore the file from a backup, or delete it and set the rules again"
+        raise UserError(f"{path} is not a valid environment rules file", hint) from None
 
 
 def _environments_of(value: object) -> Rules:

@@ -1,4 +1,4 @@
-"""The file in which secrets or variables are kept: JSON that people can repair."""
+"""The file format for secrets and variables. It is plain JSON, so that it can be repaired by hand."""
 
 import json
 from collections.abc import Mapping
@@ -14,64 +14,66 @@ from coterie_protocols.workflow.value_names import VALUE_BYTES_MAX
 
 ValueKind = Literal["secret", "variable"]
 VALUES_MAX: Final = 100
-"""The values of each environment, and as many of every job."""
+"""The maximum number of values per environment, and of values that are available to all jobs."""
 ENVIRONMENTS_MAX: Final = 100
-"""The environments of each repository, and as many that are open to all."""
+"""The maximum number of environments per repository, and of environments shared by all repositories."""
 REPOSITORIES_MAX: Final = 256
 OPEN: Final = ""
-"""Stands among repositories for all of them."""
+"""The repository key of values that apply to all repositories."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeptValue:
-    """A value, and when it was set."""
+    """A value and the time of its last update."""
 
     value: str
     updated_ms: int
 
 
 Environments = Mapping[str, Mapping[str, KeptValue]]
-"""The values by environment and name."""
+"""Values by environment and name."""
 NONE: Final[Environments] = {}
 
 
-def to_document(kind: ValueKind, kept: Mapping[str, Environments]) -> Mapping[str, object]:
-    """The document of the file.
+def to_document(kind: ValueKind, stored: Mapping[str, Environments]) -> Mapping[str, object]:
+    """Return the file's JSON document.
 
-    Format 2 is for values that belong to a repository. Programs that know format 1 alone would lose them, so the number
-    keeps those out; without such values they can still read the file.
+    Format 2 is used only if there are repository-scoped values. Releases that support only format 1 would lose those
+    values, so the version makes them reject the file. Without such values, they can still read it.
     """
-    bound = {repository: _plain(inner) for repository, inner in kept.items() if repository != OPEN}
-    values = _plain(kept.get(OPEN, NONE))
-    if not bound:
+    repository_scoped = {
+        repository: _plain(environments) for repository, environments in stored.items() if repository != OPEN
+    }
+    values = _plain(stored.get(OPEN, NONE))
+    if not repository_scoped:
         return {"format": f"coterie.{kind}s/1", "values": values}
-    return {"format": f"coterie.{kind}s/2", "values": values, "repositories": bound}
+    return {"format": f"coterie.{kind}s/2", "values": values, "repositories": repository_scoped}
 
 
 def _plain(environments: Environments) -> Mapping[str, object]:
     return {
-        environment: {name: {"value": each.value, "updated": each.updated_ms} for name, each in inner.items()}
-        for environment, inner in environments.items()
+        environment: {name: {"value": entry.value, "updated": entry.updated_ms} for name, entry in values.items()}
+        for environment, values in environments.items()
     }
 
 
 def read_values(path: Path, kind: ValueKind) -> Mapping[str, Environments]:
-    """The values by repository; none where there is no file. Raises UserError where it cannot be read."""
+    """Return the values by repository, or nothing if the file does not exist. Raise UserError if it is unreadable."""
     try:
         with disk_errors(path):
             data = path.read_bytes()
     except FileNotFoundError:
         return {}
     try:
-        f, known = Fields(json.loads(data), f"{kind}s"), f"coterie.{kind}s/2"
-        require_known_format(path, f.text("format"), known)
-        if f.text("format") not in (known, f"coterie.{kind}s/1"):
-            raise BadMessage("another format")
-        bound = f.mapping("repositories", REPOSITORIES_MAX, _environments_of)
-        return {**bound, OPEN: f.mapping("values", ENVIRONMENTS_MAX + 1, _inner_of)}
+        fields, latest_format = Fields(json.loads(data), f"{kind}s"), f"coterie.{kind}s/2"
+        require_known_format(path, fields.text("format"), latest_format)
+        if fields.text("format") not in (latest_format, f"coterie.{kind}s/1"):
+            raise BadMessage("unsupported format")
+        repository_scoped = fields.mapping("repositories", REPOSITORIES_MAX, _environments_of)
+        return {**repository_scoped, OPEN: fields.mapping("values", ENVIRONMENTS_MAX + 1, _inner_of)}
     except (ValueError, RecursionError, BadMessage):
-        hint = "restore it from a backup, or remove it and set the values again"
-        raise UserError(f"{path} does not hold {kind}s", hint) from None
+        hint = "restore the file from a backup, or delete it and set the values again"
+        raise UserError(f"{path} is not a valid {kind}s file", hint) from None
 
 
 def _environments_of(value: object) -> Environments:
@@ -83,5 +85,5 @@ def _inner_of(value: object) -> Mapping[str, KeptValue]:
 
 
 def _kept_of(value: object) -> KeptValue:
-    f = Fields(value, "value")
-    return KeptValue(f.text("value", VALUE_BYTES_MAX), f.integer("updated", 0, MS_MAX))
+    fields = Fields(value, "value")
+    return KeptValue(fields.text("value", VALUE_BYTES_MAX), fields.integer("updated", 0, MS_MAX))

@@ -1,6 +1,6 @@
-"""The secrets and configuration variables of this machine's user: one private file each, by repository and environment.
+"""Stores this machine's secrets and variables by repository and environment, in one private file per kind.
 
-They leave the machine with the runs that are submitted here, and only those that a run can read.
+Values leave the machine only with runs that are submitted here, and only if the run can read them.
 """
 
 import json
@@ -39,94 +39,102 @@ from coterie_protocols.workflow.values_used import Scoped, ValuesUsed
 
 
 class ValueStore:
-    """Keeps the values of one kind in the file `path`. Every change is durable when the call returns.
+    """Stores secrets or variables in the file `path`. Every change is durable when the call returns.
 
-    Repositories are given in any spelling that `repository_name` takes, or as OPEN.
+    A repository can be given in any form that `repository_name` accepts, or as ALL_REPOSITORIES.
     """
 
     def __init__(self, path: Path, kind: ValueKind, wall_ms: Callable[[], int]) -> None:
-        """Raises UserError where the file is there and cannot be read."""
+        """Load the file. Raise UserError if it exists but cannot be read."""
         self._path = path
         self._kind: ValueKind = kind
         self._wall_ms = wall_ms
         self._kept = read_values(path, kind)
 
     def list(self) -> tuple[ValueView, ...]:
-        """Lists the values, those first that are open to all repositories and jobs; of secrets all but the value."""
+        """Return all entries, starting with those for all repositories and jobs. The values of secrets are omitted."""
         return tuple(
             self._view(repository, environment, name)
             for repository, environments in sorted(self._kept.items())
-            for environment, inner in sorted(environments.items())
-            for name in sorted(inner)
+            for environment, values in sorted(environments.items())
+            for name in sorted(values)
         )
 
     def scoped(self, repositories: Iterable[str] = ()) -> Scoped:
-        """The values that are open to all, under those of a repository with these names; the last name counts most."""
+        """Return the values for a repository with the given names, by environment.
+
+        Repository values override the values for all repositories, and later names override earlier ones.
+        """
         merged: dict[str, dict[str, str]] = {}
         for repository in (OPEN, *repositories):
-            for environment, inner in self._kept.get(repository, NONE).items():
-                merged.setdefault(environment, {}).update({name: kept.value for name, kept in inner.items()})
+            for environment, values in self._kept.get(repository, NONE).items():
+                merged.setdefault(environment, {}).update({name: entry.value for name, entry in values.items()})
         return merged
 
     def bound_names(self) -> frozenset[str]:
-        """The names of which some repository has a value of its own."""
-        bound = (environments for repository, environments in self._kept.items() if repository != OPEN)
-        return frozenset(name for environments in bound for inner in environments.values() for name in inner)
+        """Return the names that have a repository-scoped value in any repository."""
+        repository_scoped = (environments for repository, environments in self._kept.items() if repository != OPEN)
+        return frozenset(
+            name for environments in repository_scoped for values in environments.values() for name in values
+        )
 
     def set(self, name: str, environment: str, value: str, repository: str = OPEN) -> ValueView:
-        """Adds or replaces one. Raises BadValue and DiskFailed; neither tells the value."""
+        """Add or replace a value. May raise BadValue or DiskFailed, whose messages never include the value."""
         name, environment, repository = checked_name(name), checked_environment(environment), self._known(repository)
         environments = self._kept.get(repository, NONE)
-        inner = environments.get(environment, {})
-        self._require_room(name, inner, environment, environments, repository)
-        kept = KeptValue(checked_value(name, value), self._wall_ms())
-        self._write({**self._kept, repository: {**environments, environment: {**inner, name: kept}}})
+        values = environments.get(environment, {})
+        self._require_room(name, values, environment, environments, repository)
+        entry = KeptValue(checked_value(name, value), self._wall_ms())
+        self._write({**self._kept, repository: {**environments, environment: {**values, name: entry}}})
         return self._view(repository, environment, name)
 
     def remove(self, name: str, environment: str, repository: str = OPEN) -> None:
-        """Forgets one. Raises NotFound, DiskFailed."""
+        """Delete a value. May raise NotFound or DiskFailed."""
         name, environment, repository = checked_name(name), checked_environment(environment), self._known(repository)
         environments = self._kept.get(repository, NONE)
-        inner = dict(environments.get(environment, {}))
-        if inner.pop(name, None) is None:
-            where = f" in the environment {environment}" if environment else ""
-            whose = f" of the repository {repository}" if repository else ""
-            raise NotFound(f"no {self._kind} {name}{where}{whose}", f"see: coterie {self._kind} list")
-        self._write({**self._kept, repository: {**environments, environment: inner}})
+        values = dict(environments.get(environment, {}))
+        if values.pop(name, None) is None:
+            environment_suffix = f" in the environment {environment}" if environment else ""
+            repository_suffix = f" of the repository {repository}" if repository else ""
+            raise NotFound(
+                f"{self._kind} {name} not found{environment_suffix}{repository_suffix}",
+                f"see: coterie {self._kind} list",
+            )
+        self._write({**self._kept, repository: {**environments, environment: values}})
 
     def _require_room(
-        self, name: str, inner: Collection[str], environment: str, environments: Collection[str], repository: str
+        self, name: str, values: Collection[str], environment: str, environments: Collection[str], repository: str
     ) -> None:
         hint = f"see: coterie {self._kind} list"
-        if name not in inner and len(inner) >= VALUES_MAX:
-            raise BadValue(f"there are {VALUES_MAX} {self._kind}s already", hint)
+        if name not in values and len(values) >= VALUES_MAX:
+            raise BadValue(f"the limit of {VALUES_MAX} {self._kind}s has been reached", hint)
         if environment not in environments and len(environments) > ENVIRONMENTS_MAX:
-            raise BadValue(f"there are {ENVIRONMENTS_MAX} environments already", hint)
+            raise BadValue(f"the limit of {ENVIRONMENTS_MAX} environments has been reached", hint)
         if repository not in self._kept and len(self._kept.keys() - {OPEN}) >= REPOSITORIES_MAX:
-            raise BadValue(f"{REPOSITORIES_MAX} repositories have {self._kind}s already", hint)
+            raise BadValue(f"the limit of {REPOSITORIES_MAX} repositories with {self._kind}s has been reached", hint)
 
     def _known(self, repository: str) -> str:
-        """The name of a repository, which may also be spelt as `list` shows it."""
+        """Normalize a repository name. Names that `list` returns are accepted unchanged."""
         return repository if repository == OPEN or repository in self._kept else repository_name(repository)
 
     def _view(self, repository: str, environment: str, name: str) -> ValueView:
-        kept = self._kept[repository][environment][name]
-        shown = kept.value if self._kind == "variable" else None
-        return ValueView(name, environment, rfc3339(kept.updated_ms), shown, repository)
+        entry = self._kept[repository][environment][name]
+        visible_value = entry.value if self._kind == "variable" else None
+        return ValueView(name, environment, rfc3339(entry.updated_ms), visible_value, repository)
 
-    def _write(self, kept: Mapping[str, Environments]) -> None:
-        filled = {
-            repository: {environment: inner for environment, inner in environments.items() if inner}
-            for repository, environments in kept.items()
+    def _write(self, stored: Mapping[str, Environments]) -> None:
+        non_empty = {
+            repository: {environment: values for environment, values in environments.items() if values}
+            for repository, environments in stored.items()
         }
-        kept = {repository: environments for repository, environments in filled.items() if environments}
-        write_file_durably(self._path, json.dumps(to_document(self._kind, kept), indent=1).encode())
-        self._kept = kept
+        stored = {repository: environments for repository, environments in non_empty.items() if environments}
+        write_file_durably(self._path, json.dumps(to_document(self._kind, stored), indent=1).encode())
+        self._kept = stored
 
 
 @dataclass(frozen=True, slots=True)
 class KeptValues:
-    """The values that are kept here for runs, and the rules of environments."""
+    """This machine's stores of secrets, variables and environment rules."""
 
     secrets: ValueStore
     variables: ValueStore
@@ -134,43 +142,43 @@ class KeptValues:
 
     @classmethod
     def below(cls, directory: Path, wall_ms: Callable[[], int]) -> "KeptValues":
-        """The stores of the daemon whose data are in `directory`. Raises UserError."""
+        """Open the stores in a daemon's data directory. May raise UserError."""
         return cls(
             ValueStore(directory / "secrets.json", "secret", wall_ms),
             ValueStore(directory / "variables.json", "variable", wall_ms),
             EnvironmentStore(directory / "environments.json"),
         )
 
-    def all_variables(self, given: Mapping[str, str], repositories: Iterable[str] = ()) -> Scoped:
-        """The variables of a repository's runs with those of one submission over them."""
-        return _with_given(self.variables.scoped(repositories), given)
+    def all_variables(self, overrides: Mapping[str, str], repositories: Iterable[str] = ()) -> Scoped:
+        """Return a repository's variables with the overrides of one submission applied."""
+        return _with_given(self.variables.scoped(repositories), overrides)
 
     def sealed_secrets(
         self,
         used: ValuesUsed,
-        given: Mapping[str, str],
+        overrides: Mapping[str, str],
         submitter: PeerId,
         workers: Collection[PeerId],
-        known: Scoped | None = None,
+        base: Scoped | None = None,
     ) -> str:
-        """The secrets that a run can read, sealed for `workers`; "" where that is none.
+        """Seal the secrets that a run can read for `workers`. Return an empty string if there are none.
 
-        They are the `known` ones, by default those that are kept here for all repositories, with the `given` ones over
-        them.
+        `overrides` are applied on top of `base`, which defaults to the stored secrets for all repositories.
         """
-        kept = self.secrets.scoped() if known is None else known
-        needed = used.needed_secrets(_with_given(kept, given))
+        stored = self.secrets.scoped() if base is None else base
+        needed = used.needed_secrets(_with_given(stored, overrides))
         if not needed:
             return ""
         if not workers:
-            raise UserError("no member may work yet, so nobody could read the run's secrets", "see: coterie peer list")
+            raise UserError("cannot seal the run's secrets: no member has the `work` role", "see: coterie peer list")
         return seal(needed, submitter, workers, secrets.token_bytes(RANDOM_BYTES))
 
 
-def _with_given(kept: Scoped, given: Mapping[str, str]) -> Scoped:
-    """Adds the values that were given for one run: they count in every environment."""
-    over = {checked_name(name): checked_value(name, value) for name, value in given.items()}
+def _with_given(stored: Scoped, overrides: Mapping[str, str]) -> Scoped:
+    """Apply the overrides of one run. They take precedence in every environment."""
+    validated = {checked_name(name): checked_value(name, value) for name, value in overrides.items()}
     scopes = {
-        scope: {name: value for name, value in inner.items() if name not in over} for scope, inner in kept.items()
+        scope: {name: value for name, value in values.items() if name not in validated}
+        for scope, values in stored.items()
     }
-    return {**scopes, "": {**scopes.get("", {}), **over}}
+    return {**scopes, "": {**scopes.get("", {}), **validated}}

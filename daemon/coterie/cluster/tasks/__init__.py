@@ -1,1 +1,1 @@
-"""Tasks for workers: submits, shows, hands out and ends them."""
+"""Worker tasks: submission, queries, assignment to workers, and completion."""

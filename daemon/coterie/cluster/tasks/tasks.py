@@ -1,4 +1,4 @@
-"""Submits tasks for workers, hands them out, and takes their results."""
+"""Submits worker tasks, assigns them to workers, and records their results."""
 
 import json
 from collections.abc import AsyncGenerator
@@ -26,14 +26,14 @@ from coterie_protocols.scheduling.workers import TASK_EVENT, is_task, tags_of, w
 from coterie_protocols.stimuli import TaskResult
 
 INLINE_CHARS_MAX: Final = 4096
-"""An input of that size goes along with the submission; a larger one is a blob."""
+"""Inputs up to this size are stored in the submission. Larger inputs are stored as blobs."""
 OUTPUT: Final = "output"
 KEYS: Final = "coterie/task"
-"""Stands for the workflow in the occasions of tasks with a key; no workflow can have that name."""
+"""The workflow name in the trigger keys of tasks that have a key. No real workflow can have this name."""
 
 
 class NotTheWorkers(UserError):
-    """A worker speaks of a task that is not its own, or no longer."""
+    """A worker referred to a task that it does not hold, or no longer holds."""
 
     code = "not-your-task"
     exit_code = 4
@@ -41,24 +41,24 @@ class NotTheWorkers(UserError):
 
 @dataclass(frozen=True, slots=True)
 class Tasks:
-    """The tasks for workers, by way of the user's own peer."""
+    """Manages worker tasks through the local peer."""
 
     peer: Peer
     blobs: Blobs
     copies: Copies
 
-    # -- for who submits ------------------------------------------------------------------------------------------
+    # -- for submitters -------------------------------------------------------------------------------------------
 
     async def submit(self, request: TaskRequest) -> TaskView:
-        """Submits a task; returns once it is durable. Raises UserError."""
+        """Submit a task, and return once it is durable. May raise UserError."""
         text = json.dumps(request.input, separators=(",", ":"), ensure_ascii=False)
-        small = len(text) <= INLINE_CHARS_MAX
+        is_inline = len(text) <= INLINE_CHARS_MAX
         op = Submit(
             workflow=request.name,
             event=TASK_EVENT,
-            plan=self.blobs.put(NO_PLAN if small else text.encode()),
+            plan=self.blobs.put(NO_PLAN if is_inline else text.encode()),
             source=None,
-            inputs={INPUT: text} if small else {},
+            inputs={INPUT: text} if is_inline else {},
             priority=request.priority,
             placement="job",
             care=request.care,
@@ -69,14 +69,14 @@ class Tasks:
         return await self._whole(self._find(await self.peer.submit(op)))
 
     async def cancel(self, name: str, reason: str) -> TaskView:
-        """Ends a task that has not ended: its worker is told so. Raises UserError."""
+        """Cancel a task unless it has finished, and notify its worker. May raise UserError."""
         run = self._find(name)
         if not self.peer.replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
         return await self._whole(run)
 
     async def show(self, name: str, wait_s: float = 0.0) -> TaskView:
-        """Describes a task, with its input and output; waits up to `wait_s` for its end. Raises NotFound."""
+        """Return a task with its input and output, waiting up to `wait_s` for it to finish. May raise NotFound."""
         run = self._find(name)
         with self.peer.changes.watch() as changes, trio.move_on_after(wait_s):
             while wait_s and not self.peer.replica.runs.has_ended(run):
@@ -84,7 +84,7 @@ class Tasks:
         return await self._whole(run)
 
     def newest(self, limit: int) -> tuple[TaskView, ...]:
-        """The newest first."""
+        """Return up to `limit` tasks, newest first."""
         runs = sorted(self._runs(), key=_submitted_ms, reverse=True)[:limit]
         return tuple(self._view(run) for run in runs)
 
@@ -92,37 +92,40 @@ class Tasks:
 
     @asynccontextmanager
     async def next(self, request: NextRequest, client: int) -> AsyncGenerator[TaskView | None]:
-        """Waits for a task for the process `client`, which has it once the context ends well. Raises UserError."""
-        life = watch(client, is_command=request.for_parent) if request.lease_s is None else request.lease_s
+        """Wait for a task for the process with the ID `client`. May raise UserError.
+
+        The worker holds the task if the context exits normally. Otherwise the task is released.
+        """
+        liveness = watch(client, is_command=request.for_parent) if request.lease_s is None else request.lease_s
         tags = frozenset(tag.lower() for tag in request.tags)
-        task = await self.peer.workers.next(tags, request.wait_s, life)
+        task = await self.peer.workers.next(tags, request.wait_s, liveness)
         if task is None:
             yield None
             return
         try:
             yield replace(self._view(self._find(task.start.run)), input=json.loads(task.input))
         except BaseException:
-            task.give_back("its worker left before it had it")
+            task.give_back("the worker disconnected before receiving the task")
             raise
 
     def heartbeat(self, name: str) -> TaskView:
-        """Notes that the worker of a task is at work. Raises NotTheWorkers where the task is its own no longer."""
+        """Record a heartbeat from the task's worker. Raise TaskNotHeld if the worker no longer holds the task."""
         run, task = self._taken(name)
         task.hear()
         return self._view(run)
 
     async def complete(self, name: str, output: JsonValue) -> TaskView:
-        """The worker has done a task; returns once the result is durable. Raises UserError."""
+        """Record that a task succeeded, and return once the result is durable. May raise UserError."""
         text = json.dumps(output, separators=(",", ":"), ensure_ascii=False)
         if len(text) <= OUTPUT_CHARS_MAX:
             return await self._end(name, TaskResult("success", {OUTPUT: text}))
         return await self._end(name, TaskResult("success", log=self.blobs.put(text.encode())))
 
     async def fail(self, name: str, reason: str, retry: bool) -> TaskView:
-        """The worker could not do a task; with `retry` another one may try, else it has failed. Raises UserError."""
+        """Fail a task or, with `retry`, release it to another worker. May raise UserError."""
         if retry:
             run, task = self._taken(name)
-            task.give_back(reason or "its worker gave it back")
+            task.give_back(reason or "released by the worker")
             return self._view(run)
         return await self._end(name, TaskResult("failure", reason=reason))
 
@@ -144,44 +147,47 @@ class Tasks:
     def _why_not_taken(self, run: Run) -> tuple[str, str]:
         view = self._view(run)
         if view.status in ("success", "failure", "cancelled"):
-            why = f": {view.reason}" if view.reason else ""
-            return f"the task has ended: {view.status}{why}", "stop working on it, and ask for the next one"
+            detail = f": {view.reason}" if view.reason else ""
+            return f"the task has finished: {view.status}{detail}", "stop working on it, and request the next task"
         if view.status == "running":
-            return f"another worker has the task, on {view.worker_name}", "stop working on it, and ask for the next one"
-        return "no worker has the task: it waits for one", "take one with: coterie task next"
+            return (
+                f"the task is held by another worker, on {view.worker_name}",
+                "stop working on it, and request the next task",
+            )
+        return "the task is queued and no worker holds it", "claim a task with: coterie task next"
 
-    # -- what is --------------------------------------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------------------------------------
 
     def _runs(self) -> list[Run]:
         return [run for run in self.peer.replica.runs.all if is_task(run)]
 
     def _find(self, name: str) -> Run:
-        """The task with that id, key, or only beginning of an id."""
+        """Find a task by ID, key or unique ID prefix."""
         exact = self.peer.replica.runs.get(RunId(name))
         if exact is not None and is_task(exact):
             return exact
         keyed = self.peer.replica.runs.for_trigger(Occasion(KEYS, name))
         if keyed is not None:
             return keyed
-        found = [run for run in self._runs() if run.id.startswith(name)] if name else []
-        if len(found) != 1:
-            message = f"{len(found)} tasks begin with {name!r}" if found else f"no task {name!r}"
-            raise NotFound(message, "give more of the id" if found else "see: coterie task list")
-        return found[0]
+        matches = [run for run in self._runs() if run.id.startswith(name)] if name else []
+        if len(matches) != 1:
+            message = f"the prefix {name!r} matches {len(matches)} tasks" if matches else f"task {name!r} not found"
+            raise NotFound(message, "use a longer prefix" if matches else "see: coterie task list")
+        return matches[0]
 
     async def _whole(self, run: Run) -> TaskView:
-        """The task with its input and output, which may first come from other members."""
+        """Return the task's view with its input and output, fetching them from other members if necessary."""
         assert run.submission is not None, "only submitted runs are shown"
         op, done = run.submission.op, self._standing(run).done
-        view, given = self._view(run), op.inputs.get(INPUT)
-        if given is None:
+        view, input_json = self._view(run), op.inputs.get(INPUT)
+        if input_json is None:
             await self.copies.need((op.plan,), (run.submission.header.author,))
-            given = self.blobs.content(op.plan).decode()
-        made = "null" if done is None else done.op.outputs.get(OUTPUT, "null")
+            input_json = self.blobs.content(op.plan).decode()
+        output_json = "null" if done is None else done.op.outputs.get(OUTPUT, "null")
         if done is not None and done.op.log is not None:
             await self.copies.need((done.op.log,), (done.header.author,))
-            made = self.blobs.content(done.op.log).decode()
-        return replace(view, input=json.loads(given), output=json.loads(made))
+            output_json = self.blobs.content(done.op.log).decode()
+        return replace(view, input=json.loads(input_json), output=json.loads(output_json))
 
     def _standing(self, run: Run) -> Standing:
         return self.peer.replica.runs.task(run, next(iter(run.specs)))
@@ -220,10 +226,10 @@ class Tasks:
 
 
 def task_status(run: Run, runs: RunQueries) -> TaskStatus:
-    """The status of a task. Unlike a run, it is queued again while no worker has it."""
-    ended = runs.status(run)
-    if ended not in ("queued", "running"):
-        return ended
+    """Return the status of a task. Unlike a run, a task returns to `queued` when no worker holds it."""
+    run_status = runs.status(run)
+    if run_status not in ("queued", "running"):
+        return run_status
     view = runs.task(run, next(iter(run.specs)))
     return "running" if view.standing.phase == "claimed" else "queued"
 

@@ -1,4 +1,4 @@
-"""Requests about tasks for workers, and the views that answer them."""
+"""API requests and views for worker tasks."""
 
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final, Literal
@@ -20,7 +20,10 @@ TaskStatus = Literal["queued", "running", "success", "failure", "cancelled"]
 
 @dataclass(frozen=True, slots=True)
 class TaskRequest:
-    """A task to submit. The same `key` again gives the task that was submitted with it first."""
+    """A task to submit. `care` is the execution guarantee.
+
+    `key` is an idempotency key: submitting it again returns the original task.
+    """
 
     __qualname__ = "TaskBody"
     __pydantic_config__: ClassVar = ConfigDict(extra="forbid", title=__qualname__)
@@ -36,10 +39,10 @@ class TaskRequest:
 
 @dataclass(frozen=True, slots=True)
 class NextRequest:
-    """A worker that asks for a task; it names the tags of tasks that it can do.
+    """A worker's request for a task. `tags` are the tags of the tasks that the worker can execute.
 
-    It may keep the task while the process that asks lives, or where `for_parent`, the one that started that process.
-    With `lease_s` it may for so many seconds after each heartbeat instead.
+    The worker holds the task while the requesting process is alive or, with `for_parent`, while its parent process is
+    alive. With `lease_s`, it instead holds the task for that many seconds after each heartbeat.
     """
 
     __qualname__ = "NextTaskBody"
@@ -53,9 +56,9 @@ class NextRequest:
 
 @dataclass(frozen=True, slots=True)
 class TaskView:
-    """A task for workers. `worker` is the machine of the worker that has or had it, `worker_name` that machine's name.
+    """A worker task. `worker` and `worker_name` identify the machine whose worker holds or held the task.
 
-    Lists leave `input` and `output` out.
+    `setback` describes the last failed attempt. Task lists omit `input` and `output`.
     """
 
     task: str
@@ -72,9 +75,9 @@ class TaskView:
     reason: str
     key: str = ""
     setback: str = ""
-    """The reason why the last attempt came to nothing, and where; empty before that, and once the task has ended."""
+    """Why and where the last attempt failed. Empty if no attempt has failed, or if the task has finished."""
     priority_now: float | None = None
-    """The priority of a task that waits: it rises with the time."""
+    """The effective priority of a queued task, which rises as the task waits."""
     input: JsonValue = None
     output: JsonValue = None
     schema: Literal["coterie.task/1"] = "coterie.task/1"
@@ -82,7 +85,7 @@ class TaskView:
 
 @dataclass(frozen=True, slots=True)
 class TasksView:
-    """Tasks for workers, the newest first."""
+    """Worker tasks, newest first."""
 
     tasks: tuple[TaskView, ...]
     schema: Literal["coterie.tasks/1"] = "coterie.tasks/1"
@@ -90,7 +93,7 @@ class TasksView:
 
 @dataclass(frozen=True, slots=True)
 class NextTaskView:
-    """The task that a worker gets; None if there is none for it now."""
+    """The task that was assigned to the worker, or null if none is available."""
 
     task: TaskView | None = field(default=None)
     schema: Literal["coterie.next-task/1"] = "coterie.next-task/1"

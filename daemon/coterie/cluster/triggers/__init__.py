@@ -1,1 +1,1 @@
-"""Starts registered workflows when their event comes. `coterie_protocols` decides which peer starts one."""
+"""Starts registered workflows in response to events. `coterie_protocols` decides which peer starts each run."""

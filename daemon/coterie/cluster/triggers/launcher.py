@@ -1,4 +1,4 @@
-"""Makes the submission of a registered workflow whose occasion has come: the `Launcher` port."""
+"""Implements the `Launcher` port: builds the submission for a registered workflow that has been triggered."""
 
 import secrets
 from collections.abc import Mapping
@@ -33,17 +33,19 @@ log = structlog.get_logger(__name__)
 
 
 class WorkflowLauncher:
-    """Reads registered workflows from blobs that are here. `key` is this peer's."""
+    """Prepares runs of registered workflows from locally stored blobs. `key` is the local peer's signing key."""
 
     def __init__(self, blobs: Blobs, key: SigningKey) -> None:
         self._blobs = blobs
         self._key = key
         self._listeners = Listeners(blobs)
         self._cause: tuple[Cid, Mapping[str, str]] | None = None
-        """The plan that was read last, and its facts: all that listen for a run ask for the same one."""
+        """The last plan that was read and its git metadata. All workflows that one run triggers need the same plan."""
 
     def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
-        """The run to submit; None where the filters of the workflow want none. Raises UserError, BadMessage."""
+        """Return the op to submit, or None if the workflow's filters do not match. May raise UserError or
+        BadMessage.
+        """
         payload = self._payload(start, replica)
         decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)
         if not decision.starts:
@@ -51,8 +53,8 @@ class WorkflowLauncher:
             return None
         workflow = read_registration(self._blobs, start.register.workflow)
         request = request_for(workflow, start.event, payload, workflow.inputs)
-        carried = sealed_anew(workflow, request, start.author, self._key, replica)
-        return planned(request, start.register.source, self._blobs, carried, replica.runs, start.occasion)
+        run_values = sealed_anew(workflow, request, start.author, self._key, replica)
+        return planned(request, start.register.source, self._blobs, run_values, replica.runs, start.occasion)
 
     def _payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
         if start.event == SCHEDULE or start.plan is None:
@@ -63,18 +65,17 @@ class WorkflowLauncher:
 
 
 def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
-    """The workflow in a blob that is here. Raises BadMessage."""
+    """Decode a registered workflow from a locally stored blob. May raise BadMessage."""
     return decode_registration_untrusted(blobs.content(cid))
 
 
 def sealed_anew(
     workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: Replica
 ) -> SentValues:
-    """The values with which `author` registered the workflow, for a run that the holder of `key` submits now.
+    """Return the secrets and variables that `author` registered, resealed for a run that this peer submits.
 
-    Those of environments that are closed to the run are left out.
-
-    Raises NotSealedForUs where this peer has joined since: another one has to start the run.
+    Values of environments that the run may not use are omitted. Raise NotSealedForUs if this peer joined after the
+    registration, in which case another peer must start the run.
     """
     access = access_of(workflow.environments, request.event, request.payload, request.git)
     variables = access.variables(workflow.variables)
@@ -89,7 +90,7 @@ def sealed_anew(
 def request_for(
     workflow: RegisteredWorkflow, event: str, payload: Mapping[str, Json], inputs: Mapping[str, str]
 ) -> SubmitRequest:
-    """A run of the workflow for an event, as if the user had submitted it."""
+    """Build the request to run a registered workflow for an event, as if the user had submitted it."""
     request = SubmitRequest(
         file=workflow.file,
         text=workflow.text,
@@ -107,16 +108,17 @@ def request_for(
 
 
 def run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) -> dict[str, Json]:
-    """`github.event` of `workflow_run`, for the run that `start` speaks of; its submission has the facts `git`.
+    """Build `github.event` for a `workflow_run` event. `git` is the git metadata of the triggering run.
 
-    Raises NotFound where its submitter turned out to be nobody. Source: docs.github.com, "Webhook events and payloads".
+    Raise NotFound if that run's submission has been invalidated. Source: docs.github.com, "Webhook events and
+    payloads".
     """
     run = runs.get(RunId(start.subject))
     if run is None or run.submission is None:
-        raise NotFound(f"no run {start.subject}")
+        raise NotFound(f"run {start.subject} not found")
     op, header = run.submission.op, run.submission.header
     completed = start.action == "completed"
-    told: dict[str, Json] = {
+    workflow_run: dict[str, Json] = {
         "id": run.id,
         "name": op.workflow,
         "event": op.event,
@@ -128,4 +130,4 @@ def run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) ->
         "created_at": rfc3339(header.time_ms),
         "actor": {"login": header.author, "type": "User"},
     }
-    return {"action": start.action, "workflow_run": told, "workflow": {"name": op.workflow}}
+    return {"action": start.action, "workflow_run": workflow_run, "workflow": {"name": op.workflow}}

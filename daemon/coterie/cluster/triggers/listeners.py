@@ -1,4 +1,4 @@
-"""Remembers what registered workflows listen to: an event asks all of them, and most of them let it pass."""
+"""Caches the triggers of registered workflows, because every event is checked against all of them."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from coterie_protocols.workflow.registration import decode_registration_untruste
 from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide
 
 KNOWN_MAX: Final = 10_000
-"""The number of workflows, each about a kilobyte, whose triggers are remembered."""
+"""The maximum number of cached workflows. Each takes about a kilobyte."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,26 +25,25 @@ class Listener:
     git: Mapping[str, str]
     triggers: tuple[Trigger, ...]
 
-    def decide(self, event: str, given: Mapping[str, Json], changed: Sequence[str] | None) -> TriggerDecision:
-        """Does an event start the workflow? `given` is the payload as far as it is known, `changed` the paths that the
-        event touches."""
-        payload = complete_payload(event, given, self.git, self.file, {})
+    def decide(self, event: str, partial_payload: Mapping[str, Json], changed: Sequence[str] | None) -> TriggerDecision:
+        """Decide whether an event starts the workflow. `changed` lists the paths that the event changed."""
+        payload = complete_payload(event, partial_payload, self.git, self.file, {})
         return decide(self.triggers, event, payload, changed)
 
 
 class Listeners:
-    """The listeners in `blobs`, each read once."""
+    """Reads listeners from `blobs` and caches them."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
         self._known = BoundedCache[Cid, Listener](KNOWN_MAX, lru=False)
 
     def knows(self, cid: Cid) -> bool:
-        """Was the workflow in a blob read before?"""
+        """Return whether the workflow in the blob `cid` is cached."""
         return cid in self._known
 
     def read(self, cid: Cid) -> Listener:
-        """Reads what the workflow in a blob listens to. Raises BadMessage, UnplannableWorkflow."""
+        """Return the listener of the workflow in the blob `cid`. May raise BadMessage or UnplannableWorkflow."""
         listener = self._known.get(cid)
         if listener is None:
             workflow = decode_registration_untrusted(self._blobs.content(cid))

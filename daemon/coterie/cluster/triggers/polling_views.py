@@ -1,4 +1,4 @@
-"""Describes for `coterie github status` who looks after repositories, when next, and what is in the way."""
+"""API views for `coterie github status`: which member polls each repository, when, and with what problems."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -7,7 +7,7 @@ from typing import Literal, Protocol
 
 @dataclass(frozen=True, slots=True)
 class LimitView:
-    """The rest of one limit of the API until `resets_at`, for all programs with the same token."""
+    """The state of one API rate limit until `resets_at`. All programs that use the same token share the limit."""
 
     name: str
     limit: int
@@ -17,9 +17,10 @@ class LimitView:
 
 @dataclass(frozen=True, slots=True)
 class OwnerView:
-    """An owner whose repositories `member` looks after, as far as is known; only it knows the rest.
+    """A repository owner, and the `member` that is known to poll its repositories.
 
-    Times are RFC 3339; `problem` is empty where the last look went well.
+    `is_here` is true if that member is this machine; only then are the other fields available. `looked_at` and
+    `next_at` are the RFC 3339 times of the last and the next poll. `problem` is empty if the last poll succeeded.
     """
 
     owner: str
@@ -44,7 +45,7 @@ class DueView:
 
 @dataclass(frozen=True, slots=True)
 class LookedAfterView:
-    """A repository whose workflows may run here by themselves."""
+    """A polled repository whose workflows may start automatically. `looked_at` is the time of the last poll."""
 
     repository: str
     default_branch: str
@@ -55,7 +56,7 @@ class LookedAfterView:
 
 @dataclass(frozen=True, slots=True)
 class WebhookView:
-    """The address where this machine listens for deliveries, and how many it took and refused."""
+    """This machine's webhook address, and the number of deliveries that it accepted (`taken`) and `refused`."""
 
     address: str
     taken: int
@@ -66,10 +67,12 @@ class WebhookView:
 
 @dataclass(frozen=True, slots=True)
 class RunnerQueueView:
-    """One queue. `listener` is the peer that listens to it, empty while nobody does; the numbers are known there alone.
+    """The job queue for one scope (`place`) and label of self-hosted runners.
 
-    `jobs` wait for a runner or have one; `capacity` is how many runners there may be; `waiting` and `running` are
-    runners. `silent_s` counts from the last answer of the server; after three minutes `is_unread` is an alert.
+    `listener` is the peer that polls the queue, or empty if none does. The counts are available only on that peer,
+    where `is_here` is true. `jobs` counts the jobs that are waiting for a runner or have one. `capacity` is the maximum
+    number of runners, and `waiting` and `running` count runners. `silent_s` is the time since the server's last
+    response. After three minutes without one, the `is_unread` alert is set.
     """
 
     place: str
@@ -87,10 +90,10 @@ class RunnerQueueView:
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryView:
-    """All that this machine does, or would do, for repositories elsewhere. `allow` has the patterns of its policy.
+    """The state of this machine's forge integration. `allow` lists the repository patterns that its policy allows.
 
-    `unreported` says of runs why GitHub does not show them yet, on the machine that reports them. `runner_queues` are
-    the queues that get runners from this coterie.
+    On the machine that reports run statuses, `unreported` gives the reason why each run is not yet shown on GitHub.
+    `runner_queues` are the queues for which this coterie provides runners.
     """
 
     interval_s: float
@@ -104,8 +107,8 @@ class DiscoveryView:
 
 
 class Discovering(Protocol):
-    """The service behind the route."""
+    """The service behind /v1/github."""
 
     def status(self) -> DiscoveryView:
-        """The state of owners, repositories and queues."""
+        """Return the state of the owners, repositories and runner queues."""
         ...

@@ -1,4 +1,4 @@
-"""Registers workflows for the user, shows them, and starts those that an event of the user's is for."""
+"""Registers and lists workflows, and starts those that match a manually triggered event."""
 
 import secrets
 from collections.abc import Collection, Mapping
@@ -31,29 +31,29 @@ from coterie_protocols.workflow.trigger_filters import deafness
 
 NAME_CHARS_MAX: Final = 200
 CRON_CHARS_MAX: Final = 200
-"""The name of an occasion holds the schedule, and has 256 characters at most."""
+"""The cron expression becomes part of a trigger key, which is limited to 256 characters."""
 
 
 class RegisteredWorkflows:
-    """Registers, lists and removes workflows by way of the user's own peer, whose key is `key`."""
+    """Registers, lists and unregisters workflows through the local peer, whose signing key is `key`."""
 
-    def __init__(self, peer: Peer, blobs: Blobs, copies: Copies, key: SigningKey, submitter: Submitter) -> None:
+    def __init__(self, peer: Peer, blobs: Blobs, blob_fetcher: Copies, key: SigningKey, submitter: Submitter) -> None:
         self._peer = peer
         self._blobs = blobs
-        self._copies = copies
+        self._copies = blob_fetcher
         self._key = key
         self._submitter = submitter
         self._listeners = Listeners(blobs)
 
     def registered(self) -> tuple[RegistrationView, ...]:
-        """All registered workflows by name."""
-        return tuple(self._view(each) for each in self._peer.replica.coterie.registrations.values())
+        """Return all registered workflows, ordered by name."""
+        return tuple(self._view(registration) for registration in self._peer.replica.coterie.registrations.values())
 
     def _view(self, registration: Registration) -> RegistrationView:
         op, header = registration.op, registration.header
         runs = self._peer.replica.runs.for_workflow(op.name)
-        last = runs[-1] if runs else None
-        begun = last.origin.submitted_ms if last is not None and last.origin is not None else None
+        last_run = runs[-1] if runs else None
+        submitted_ms = last_run.origin.submitted_ms if last_run is not None and last_run.origin is not None else None
         return RegistrationView(
             name=op.name,
             events=op.events,
@@ -62,13 +62,13 @@ class RegisteredWorkflows:
             overlap=op.overlap,
             registered_by=header.author,
             registered_at=rfc3339(header.time_ms),
-            last_run=last.id if last is not None else None,
-            last_status=self._peer.replica.runs.status(last) if last is not None else None,
-            last_at=None if begun is None else rfc3339(begun),
+            last_run=last_run.id if last_run is not None else None,
+            last_status=self._peer.replica.runs.status(last_run) if last_run is not None else None,
+            last_at=None if submitted_ms is None else rfc3339(submitted_ms),
         )
 
     async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
-        """Registers a workflow, in the place of an earlier one of that name. Raises UserError."""
+        """Register a workflow, replacing any with the same name. May raise UserError."""
         tree = None if source is None else await trio.to_thread.run_sync(self._blobs.put_file, source)
         name = await self.enrol(request.name, request.submit, tree, request.missed, request.overlap)
         return self._view(self._peer.replica.coterie.registrations[name])
@@ -83,9 +83,10 @@ class RegisteredWorkflows:
         *,
         shared: bool = False,
     ) -> str:
-        """Registers a workflow whose source tree is a blob, unless it is registered just so; returns its name.
+        """Register a workflow whose source tree is a blob, unless it is already registered identically.
 
-        With `shared` it is one that the members look after in turn, and this one does so now.
+        Return its name. A `shared` registration belongs to whichever member currently polls the repository, and this
+        call transfers it to the local peer.
         """
         submit = await self._submitter.complete(submit)
         plan = _checked(submit)
@@ -93,76 +94,85 @@ class RegisteredWorkflows:
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
         if len(name) > NAME_CHARS_MAX or any(len(cron) > CRON_CHARS_MAX for cron, _ in schedules):
             raise UserError(
-                f"a name has {NAME_CHARS_MAX} characters at most, a schedule {CRON_CHARS_MAX}", "use --name"
+                f"the name is limited to {NAME_CHARS_MAX} characters, and each schedule to {CRON_CHARS_MAX}",
+                "use --name",
             )
         blob = self._blobs.put(registration_to_bytes(_kept(submit, self._submitter.carried(submit, by_others=True))))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
-        known = self._peer.replica.coterie.registrations.get(name)
-        if known is None or known.op != op or (shared and known.header.author != self._peer.replica.me):
+        existing = self._peer.replica.coterie.registrations.get(name)
+        if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
             await self._peer.register(op)
         return name
 
     async def unregister(self, name: str) -> None:
-        """Takes a registered workflow off. Raises NotFound."""
-        known = self._peer.replica.coterie.registrations.get(name)
-        await self._peer.register(Unregister(name, shared=known is not None and known.op.shared))
+        """Unregister a workflow. Raise NotFound if it is not registered."""
+        existing = self._peer.replica.coterie.registrations.get(name)
+        await self._peer.register(Unregister(name, shared=existing is not None and existing.op.shared))
 
     async def keep(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
-        """Takes off whose name begins with `prefix` and is not among `names`; what another member registered stays,
-        unless it is `shared`."""
+        """Unregister the workflows whose names start with `prefix` and are not in `names`.
+
+        Workflows that another member registered are left unchanged, unless they are `shared`.
+        """
         replica = self._peer.replica
-        for name, known in tuple(replica.coterie.registrations.items()):
-            mine = shared or replica.local.may_change((known.header.author,))
-            if name.startswith(prefix) and name not in names and mine and known.op.shared == shared:
+        for name, existing in tuple(replica.coterie.registrations.items()):
+            may_change = shared or replica.local.may_change((existing.header.author,))
+            if name.startswith(prefix) and name not in names and may_change and existing.op.shared == shared:
                 await self._peer.register(Unregister(name, shared))
 
     async def submit(self, request: SubmitRequest, source: Cid, occasion: Occasion) -> RunId:
-        """Submits a run for an occasion, unless there is one. Raises UserError."""
-        known = self._peer.replica.runs.for_trigger(occasion)
-        if known is not None:
-            return known.id
+        """Submit a run for a trigger key unless one exists, and return its ID. May raise UserError."""
+        existing = self._peer.replica.runs.for_trigger(occasion)
+        if existing is not None:
+            return existing.id
         return await self._peer.submit(await self._submitter.submission(request, source, occasion))
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
-        """Starts every registered workflow that listens to an event and lets it through."""
-        chance = secrets.token_hex(8)
-        wanted = (
+        """Start every registered workflow whose triggers and filters match the event."""
+        nonce = secrets.token_hex(8)
+        registrations = (
             (self._named(request.workflow),)
             if request.workflow
             else tuple(self._peer.replica.coterie.registrations.values())
         )
-        return tuple([await self._outcome(each, request, f"{request.event}/{chance}") for each in wanted])
+        return tuple(
+            [await self._outcome(registration, request, f"{request.event}/{nonce}") for registration in registrations]
+        )
 
     async def inputs(self, name: str) -> InputsView:
-        """The inputs of a registered workflow, with the values that it was registered with. Raises NotFound."""
+        """Return a registered workflow's inputs, with the registered values as defaults. May raise NotFound."""
         workflow = await self._read(self._named(name))
         file, _, _ = read_workflow(workflow.file, workflow.text, workflow.files)
-        return InputsView(name, tuple(_input(each, spec, workflow.inputs) for each, spec in file.inputs.items()))
+        return InputsView(
+            name, tuple(_input(input_name, spec, workflow.inputs) for input_name, spec in file.inputs.items())
+        )
 
     def _named(self, name: str) -> Registration:
         registration = self._peer.replica.coterie.registrations.get(name)
         if registration is None:
-            raise NotFound(f"no workflow {name!r} is registered", "see: coterie workflow registered")
+            raise NotFound(f"the workflow {name!r} is not registered", "see: coterie workflow registered")
         return registration
 
     async def _read(self, registration: Registration) -> RegisteredWorkflow:
-        """Fetches what was registered, if it is not here. Raises UserError, BadMessage."""
+        """Read a registered workflow, fetching its blob if necessary. May raise UserError or BadMessage."""
         cid = registration.op.workflow
         await self._copies.need((cid,), (registration.header.author,))
         return read_registration(self._blobs, cid)
 
     async def _listener(self, registration: Registration) -> Listener:
-        """Reads what a registered workflow listens to. Raises UserError, BadMessage."""
+        """Return the listener of a registered workflow. May raise UserError or BadMessage."""
         if not self._listeners.knows(registration.op.workflow):
             await self._read(registration)
-            await trio.lowlevel.checkpoint()  # to read one takes half a millisecond, and there may be a thousand
+            await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
         return self._listeners.read(registration.op.workflow)
 
     async def _outcome(self, registration: Registration, request: TriggerRequest, key: str) -> OutcomeView:
         op, author = registration.op, registration.header.author
         if op.shared and author != self._peer.replica.me:
             return OutcomeView(
-                op.name, None, f"{self._peer.replica.members.name_of(author)} looks after it: trigger it there"
+                op.name,
+                None,
+                f"it is managed by {self._peer.replica.members.name_of(author)}: trigger it on that machine",
             )
         if request.event not in op.events:
             return OutcomeView(op.name, None, deafness(op.events, request.event))
@@ -171,11 +181,15 @@ class RegisteredWorkflows:
             if not decision.starts:
                 return OutcomeView(op.name, None, decision.reason)
             workflow = await self._read(registration)
-            wanted = request_for(workflow, request.event, request.payload, {**workflow.inputs, **request.inputs})
-            carried = sealed_anew(workflow, wanted, registration.header.author, self._key, self._peer.replica)
-            occasion = Occasion(op.name, key)
+            submit_request = request_for(
+                workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}
+            )
+            run_values = sealed_anew(
+                workflow, submit_request, registration.header.author, self._key, self._peer.replica
+            )
+            trigger_key = Occasion(op.name, key)
             run = await self._peer.submit(
-                planned(wanted, op.source, self._blobs, carried, self._peer.replica.runs, occasion)
+                planned(submit_request, op.source, self._blobs, run_values, self._peer.replica.runs, trigger_key)
             )
         except (UserError, BadMessage) as error:
             return OutcomeView(op.name, None, f"it cannot be started: {error}")
@@ -183,25 +197,27 @@ class RegisteredWorkflows:
 
 
 def _checked(request: SubmitRequest) -> Plan:
-    """The plan of a workflow that can start by itself. Raises InvalidWorkflow, UserError."""
+    """Check that a workflow can start automatically, and return its plan. May raise InvalidWorkflow or UserError."""
     plan = plan_workflow(request.file, request.text, event=None, files=request.files, require_inputs=False)
     if set(plan.events) == {CALL}:
-        raise UserError(f"{request.file} runs only when another workflow calls it", "register the one that calls it")
+        raise UserError(
+            f"{request.file} runs only when another workflow calls it", "register the calling workflow instead"
+        )
     if request.inputs:
         typed_inputs(plan.inputs, request.inputs)
     return plan
 
 
-def _kept(submit: SubmitRequest, carried: SentValues) -> RegisteredWorkflow:
+def _kept(submit: SubmitRequest, run_values: SentValues) -> RegisteredWorkflow:
     return RegisteredWorkflow(
         file=submit.file,
         text=submit.text,
         git=submit.git,
         inputs=submit.inputs,
         files=submit.files,
-        variables=carried.variables,
-        secrets=carried.secrets,
-        environments=carried.rules,
+        variables=run_values.variables,
+        secrets=run_values.secrets,
+        environments=run_values.rules,
         priority=submit.priority,
         placement=submit.placement,
         care=submit.care,
@@ -209,8 +225,8 @@ def _kept(submit: SubmitRequest, carried: SentValues) -> RegisteredWorkflow:
     )
 
 
-def _input(name: str, spec: InputSpec, given: Mapping[str, str]) -> InputView:
-    default = given.get(name, spec.default)
+def _input(name: str, spec: InputSpec, registered_inputs: Mapping[str, str]) -> InputView:
+    default = registered_inputs.get(name, spec.default)
     return InputView(name, spec.type, spec.required, default, spec.options, spec.description)
 
 

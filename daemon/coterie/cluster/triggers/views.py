@@ -1,4 +1,4 @@
-"""Views of registered workflows and watched repositories on the control socket."""
+"""API views and service protocols for registered workflows and watched repositories."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,7 +11,7 @@ from coterie_protocols.clock.ops import Missed, Overlap
 
 @dataclass(frozen=True, slots=True)
 class ScheduleView:
-    """A schedule of a workflow; `next_at` is RFC 3339 UTC, None where it never comes round."""
+    """A workflow schedule. `next_at` is an RFC 3339 UTC time, or null if the schedule never fires."""
 
     cron: str
     timezone: str
@@ -20,7 +20,7 @@ class ScheduleView:
 
 @dataclass(frozen=True, slots=True)
 class RegistrationView:
-    """A registered workflow. `last_run` is the newest run that it was started for, with its status and its time."""
+    """A registered workflow. `last_run`, `last_status` and `last_at` describe its most recent run."""
 
     name: str
     events: tuple[str, ...]
@@ -37,7 +37,7 @@ class RegistrationView:
 
 @dataclass(frozen=True, slots=True)
 class RegistrationsView:
-    """All registered workflows by name."""
+    """All registered workflows, ordered by name."""
 
     registrations: tuple[RegistrationView, ...]
     schema: Literal["coterie.registrations/1"] = "coterie.registrations/1"
@@ -45,7 +45,7 @@ class RegistrationsView:
 
 @dataclass(frozen=True, slots=True)
 class InputView:
-    """An input of `workflow_dispatch`. `default` is the text that it has where nothing is given, None without one."""
+    """A `workflow_dispatch` input. `default` is its default value as a string, or null if it has none."""
 
     name: str
     type: Literal["string", "boolean", "choice", "number", "environment"]
@@ -57,7 +57,7 @@ class InputView:
 
 @dataclass(frozen=True, slots=True)
 class InputsView:
-    """The inputs that a registered workflow takes when somebody starts it by hand."""
+    """The inputs that a registered workflow accepts when it is started manually."""
 
     workflow: str
     inputs: tuple[InputView, ...]
@@ -66,7 +66,7 @@ class InputsView:
 
 @dataclass(frozen=True, slots=True)
 class OutcomeView:
-    """The effect of an event on one workflow: a run, or why there is none."""
+    """The result of an event for one workflow: the run that was started, or the reason why none was."""
 
     workflow: str
     run: str | None
@@ -75,7 +75,7 @@ class OutcomeView:
 
 @dataclass(frozen=True, slots=True)
 class OutcomesView:
-    """The effect of an event on all registered workflows."""
+    """The results of an event for all registered workflows."""
 
     outcomes: tuple[OutcomeView, ...]
     schema: Literal["coterie.trigger/1"] = "coterie.trigger/1"
@@ -83,9 +83,10 @@ class OutcomesView:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryView:
-    """A git directory that this daemon watches. `problem` is what git says where it cannot be read.
+    """A git repository that this daemon watches. `problem` is git's error message if it cannot be read.
 
-    Its pushes read the secrets and variables whose `repository` is among `bound_names`, and those of all repositories.
+    `looked_at` is the time of the last poll. Runs for its pushes can read the secrets and variables for all
+    repositories, and those whose `repository` is in `bound_names`.
     """
 
     directory: str
@@ -101,55 +102,55 @@ class RepositoryView:
 
 @dataclass(frozen=True, slots=True)
 class RepositoriesView:
-    """The git directories that are watched."""
+    """The git repositories that this daemon watches."""
 
     repositories: tuple[RepositoryView, ...]
     schema: Literal["coterie.repositories/1"] = "coterie.repositories/1"
 
 
 class Registering(Protocol):
-    """The service behind the routes for registered workflows; errors are UserErrors."""
+    """The service behind the routes for registered workflows. Errors are UserErrors."""
 
     def registered(self) -> tuple[RegistrationView, ...]:
-        """All registered workflows by name."""
+        """Return all registered workflows, ordered by name."""
         ...
 
     async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
-        """Registers a workflow, in the place of an earlier one of that name; returns once it is durable."""
+        """Register a workflow, replacing any with the same name, and return once the registration is durable."""
         ...
 
     async def unregister(self, name: str) -> None:
-        """Takes a registered workflow off. Raises NotFound."""
+        """Unregister a workflow. Raise NotFound if it is not registered."""
         ...
 
     async def inputs(self, name: str) -> InputsView:
-        """The inputs of a registered workflow. Raises NotFound."""
+        """Return the inputs of a registered workflow. Raise NotFound if it is not registered."""
         ...
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
-        """Starts every registered workflow that listens to an event and lets it through."""
+        """Start every registered workflow whose triggers and filters match the event."""
         ...
 
 
 class Watching(Protocol):
-    """The service behind the routes for watched repositories; errors are UserErrors."""
+    """The service behind the routes for watched repositories. Errors are UserErrors."""
 
     def watched(self) -> tuple[RepositoryView, ...]:
-        """The git directories that are watched."""
+        """Return the watched git repositories."""
         ...
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
-        """Watches a git directory from now on. Raises UserError where there is none."""
+        """Start watching a git repository. Raise UserError if `directory` is not one."""
         ...
 
     async def unwatch(self, directory: str) -> None:
-        """Watches it no longer. Raises NotFound."""
+        """Stop watching a git repository. Raise NotFound if it is not being watched."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Triggers:
-    """The services that start workflows without a user."""
+    """The services that start workflows automatically."""
 
     registering: Registering
     watching: Watching
