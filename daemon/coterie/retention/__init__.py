@@ -1,1 +1,1 @@
-"""Bounds what runs leave on this disk, and tells who takes how much. Decides nothing that other peers must know."""
+"""Limits and reports the disk usage of runs. All decisions are local and do not affect other peers."""

@@ -1,4 +1,4 @@
-"""Decides which blobs go: the old ones, and where too much room is taken those that are oldest and largest."""
+"""Selects the blobs to evict: expired blobs first, then the oldest and largest while the size limit is exceeded."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -9,21 +9,21 @@ from coterie.ports.blobs import KeptBlob
 DAY_S: Final = 86_400.0
 DAY_MS: Final = 86_400_000
 FRESH_MS: Final = 600_000
-"""Blobs that were used within this time never go: somebody may be about to name them, or to look at them."""
+"""Blobs used within this period are never evicted, because an event or a reader may be about to refer to them."""
 SET_S: Final = 3600.0
-"""Clocks that are only adjusted move less."""
-TO_MAKE_ROOM: Final = "to make room"
+"""A wall clock change above this threshold is a jump. Routine adjustments are smaller."""
+TO_MAKE_ROOM: Final = "to free disk space"
 
 
 class Limits(NamedTuple):
-    """The bounds of what is kept; None for a bound that there is not."""
+    """The maximum age and total size of blobs. None means unlimited."""
 
     days: float | None
     bytes_max: int | None
 
 
 class Choice(NamedTuple):
-    """Blobs that go, and why, as in "after 30 days"."""
+    """Blobs to evict, and the reason as a phrase such as "after 30 days"."""
 
     blobs: Sequence[KeptBlob]
     why: str
@@ -31,57 +31,57 @@ class Choice(NamedTuple):
 
 @dataclass(slots=True)
 class SteadyClock:
-    """Notices that the wall clock was set. What is old by such a clock may be new, so nothing goes by age for a day."""
+    """Detects jumps of the wall clock. Ages are unreliable after a jump, so age-based eviction pauses for a day."""
 
     _lead_s: float | None = None
     _steady_from_s: float = float("-inf")
 
     def is_steady(self, wall_s: float, monotonic_s: float) -> bool:
-        """Tells whether ages can be believed now."""
-        lead_s = wall_s - monotonic_s
-        if self._lead_s is not None and abs(lead_s - self._lead_s) > SET_S:
+        """Record a clock reading, and return whether ages are currently reliable."""
+        offset_s = wall_s - monotonic_s
+        if self._lead_s is not None and abs(offset_s - self._lead_s) > SET_S:
             self._steady_from_s = monotonic_s + DAY_S
-        self._lead_s = lead_s
+        self._lead_s = offset_s
         return monotonic_s >= self._steady_from_s
 
 
-def choose(kept: Iterable[KeptBlob], limits: Limits, now_ms: int) -> Iterator[Choice]:
-    """Chooses among blobs that nothing needs."""
-    kept = list(kept)
-    oldest_ms = float("-inf") if limits.days is None else now_ms - limits.days * DAY_MS
-    old = [blob for blob in kept if blob.used_ms < oldest_ms and _is_ripe(blob, now_ms)]
-    if old:
-        yield Choice(old, f"after {limits.days:g} {'day' if limits.days == 1 else 'days'}")
+def choose(candidates: Iterable[KeptBlob], limits: Limits, now_ms: int) -> Iterator[Choice]:
+    """Yield the evictions that bring the given unreferenced blobs within the limits."""
+    candidates = list(candidates)
+    cutoff_ms = float("-inf") if limits.days is None else now_ms - limits.days * DAY_MS
+    expired = [blob for blob in candidates if blob.used_ms < cutoff_ms and _is_ripe(blob, now_ms)]
+    if expired:
+        yield Choice(expired, f"after {limits.days:g} {'day' if limits.days == 1 else 'days'}")
     if limits.bytes_max is not None:
-        gone = set(old)
-        rest = [blob for blob in kept if blob not in gone]
-        if large := largest(rest, sum(blob.bytes for blob in rest) - limits.bytes_max, now_ms):
-            yield Choice(large, TO_MAKE_ROOM)
+        evicted = set(expired)
+        remaining = [blob for blob in candidates if blob not in evicted]
+        if excess := largest(remaining, sum(blob.bytes for blob in remaining) - limits.bytes_max, now_ms):
+            yield Choice(excess, TO_MAKE_ROOM)
 
 
-def largest(kept: Iterable[KeptBlob], bytes_wanted: int, now_ms: int) -> list[KeptBlob]:
-    """The fewest blobs that make so much room, or all that may go: size counts as much as age."""
-    ripe = [blob for blob in kept if _is_ripe(blob, now_ms)]
-    return _until(bytes_wanted, sorted(ripe, key=lambda blob: blob.bytes * (blob.used_ms - now_ms)))
+def largest(candidates: Iterable[KeptBlob], target_bytes: int, now_ms: int) -> list[KeptBlob]:
+    """Select blobs in descending order of size times age, until they total `target_bytes` or none are left."""
+    evictable = [blob for blob in candidates if _is_ripe(blob, now_ms)]
+    return _until(target_bytes, sorted(evictable, key=lambda blob: blob.bytes * (blob.used_ms - now_ms)))
 
 
-def longest_unused(kept: Iterable[KeptBlob], bytes_max: int, now_ms: int) -> list[KeptBlob]:
-    """The blobs beyond `bytes_max` whose last use is longest ago."""
-    kept = list(kept)
-    ripe = [blob for blob in kept if _is_ripe(blob, now_ms)]
-    return _until(sum(blob.bytes for blob in kept) - bytes_max, sorted(ripe, key=lambda blob: blob.used_ms))
+def longest_unused(candidates: Iterable[KeptBlob], bytes_max: int, now_ms: int) -> list[KeptBlob]:
+    """Select the least recently used blobs that must be evicted to bring the total size within `bytes_max`."""
+    candidates = list(candidates)
+    evictable = [blob for blob in candidates if _is_ripe(blob, now_ms)]
+    return _until(sum(blob.bytes for blob in candidates) - bytes_max, sorted(evictable, key=lambda blob: blob.used_ms))
 
 
 def _is_ripe(blob: KeptBlob, now_ms: int) -> bool:
     return blob.used_ms < now_ms - FRESH_MS
 
 
-def _until(bytes_wanted: int, blobs: Iterable[KeptBlob]) -> list[KeptBlob]:
-    """The first blobs, up to the one that makes the room whole."""
-    taken: list[KeptBlob] = []
+def _until(target_bytes: int, blobs: Iterable[KeptBlob]) -> list[KeptBlob]:
+    """Return the shortest prefix of `blobs` that totals at least `target_bytes`, or all of them."""
+    selected: list[KeptBlob] = []
     for blob in blobs:
-        if bytes_wanted <= 0:
+        if target_bytes <= 0:
             break
-        taken.append(blob)
-        bytes_wanted -= blob.bytes
-    return taken
+        selected.append(blob)
+        target_bytes -= blob.bytes
+    return selected

@@ -1,4 +1,4 @@
-"""Answers what the owner of a machine asks about its disk."""
+"""The service behind `coterie disk`: reports disk usage and frees space."""
 
 import os
 from collections import Counter
@@ -22,67 +22,67 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 
 WORKFLOWS_SHOWN: Final = 10
-GIVEN: Final = "blobs of yours"
+GIVEN: Final = "uploaded blobs"
 UNNAMED: Final = "others"
 CACHES: Final = "caches"
 _BLOBS: Final = ("blobs", "logs")
-"""The folders whose files are counted by what they are."""
+"""The directories whose contents are reported by kind of blob."""
 _FOLDERS: Final[Mapping[str, tuple[str, str]]] = {
     "coterie.db": ("clock", ""),
     "engine.db": ("executions", "engine_keep_days, engine_keep_bytes"),
     "executions": ("executions", "engine_keep_days, engine_keep_bytes"),
-    "work": ("jobs that run", "job_disk"),
-    "actions": ("fetched actions", "the last versions of each"),
-    "mirrors": ("copies of repositories", "`days` of the setting keep"),
+    "work": ("running jobs", "job_disk"),
+    "actions": ("downloaded actions", "the latest versions of each"),
+    "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),
 }
-"""Other names in the data directory, each with what it is and what bounds it; what is not here is small."""
-REST: Final = "all else"
+"""The category and limit of each other entry in the data directory. Entries that are not listed are small."""
+REST: Final = "other files"
 
 
 @dataclass(slots=True)
 class Disk:
-    """Looks at the data directory, and at what `tidying` may remove of it."""
+    """Measures the data directory, and frees space through `collector`."""
 
     data_dir: Path
     inventory: Inventory
     tidying: Tidying
 
     async def usage(self) -> DiskView:
-        """Measures the use of the disk."""
+        """Measure the disk usage by kind of data and by workflow."""
         inventory = self.inventory
-        named, here = await named_blobs(inventory.store.replay()), await inventory.look()
-        limits = inventory.limits_for(here.free)
-        folders = await trio.to_thread.run_sync(_folders_of, self.data_dir)
+        references, listing = await named_blobs(inventory.store.replay()), await inventory.look()
+        limits = inventory.limits_for(listing.free)
+        directories = await trio.to_thread.run_sync(_folders_of, self.data_dir)
         return DiskView(
             data_dir=str(self.data_dir),
             free_bytes=inventory.free_bytes(),
             days=limits.days,
             bytes_max=limits.bytes_max,
-            parts=(*self._blobs(here.kept, named, _in_words(limits)), *folders),
-            workflows=tuple(self._workflows(here.kept, named)),
+            parts=(*self._blobs(listing.kept, references, _in_words(limits)), *directories),
+            workflows=tuple(self._workflows(listing.kept, references)),
             kept_runs=tuple(run.id for run in kept_runs(inventory.replica)),
             found_bytes=inventory.found_bytes,
         )
 
-    def _blobs(self, kept: Iterable[KeptBlob], named: Mapping[Cid, Named], bound: str) -> Iterator[PartView]:
-        given = self.inventory.blobs.given()
+    def _blobs(self, blobs: Iterable[KeptBlob], references: Mapping[Cid, Named], limit_text: str) -> Iterator[PartView]:
+        user_blobs = self.inventory.blobs.given()
         sizes, counts = Counter[str](), Counter[str]()
-        for blob in kept:
-            known = named.get(blob.cid)
-            kind: str = GIVEN if blob.cid in given else UNNAMED if known is None else known.kind
+        for blob in blobs:
+            reference = references.get(blob.cid)
+            kind: str = GIVEN if blob.cid in user_blobs else UNNAMED if reference is None else reference.kind
             sizes[kind] += blob.bytes
             counts[kind] += 1
-        bounds = {GIVEN: "", CACHES: f"{bound}, {_at_most(self.tidying.cache_bytes_max)}"}
+        limit_texts = {GIVEN: "", CACHES: f"{limit_text}, {_at_most(self.tidying.cache_bytes_max)}"}
         for kind, size in sizes.most_common():
-            yield PartView(kind, size, bounds.get(kind, bound), counts[kind])
+            yield PartView(kind, size, limit_texts.get(kind, limit_text), counts[kind])
 
-    def _workflows(self, kept: Iterable[KeptBlob], named: Mapping[Cid, Named]) -> Iterator[WorkflowSizeView]:
+    def _workflows(self, blobs: Iterable[KeptBlob], references: Mapping[Cid, Named]) -> Iterator[WorkflowSizeView]:
         sizes = Counter[str]()
-        for blob in kept:
-            if (each := named.get(blob.cid)) is not None:
-                sizes[each.workflow or self._workflow_of(each.run)] += blob.bytes
+        for blob in blobs:
+            if (reference := references.get(blob.cid)) is not None:
+                sizes[reference.workflow or self._workflow_of(reference.run)] += blob.bytes
         for workflow, size in sizes.most_common(WORKFLOWS_SHOWN):
             if workflow:
                 yield WorkflowSizeView(workflow, size)
@@ -91,11 +91,14 @@ class Disk:
         run = None if id_ is None else self.inventory.replica.runs.get(id_)
         return "" if run is None or run.origin is None else run.origin.workflow
 
-    async def free(self, bytes_wanted: int, try_only: bool) -> FreedView:
-        """Makes room now. Raises UserError."""
-        choices = await self.tidying.make_room(bytes_wanted, try_only=try_only)
-        told = [GoneView(len(each.blobs), sum(blob.bytes for blob in each.blobs), each.why) for each in choices]
-        return FreedView(tuple(each for each in told if each.files))
+    async def free(self, target_bytes: int, try_only: bool) -> FreedView:
+        """Free disk space now. May raise UserError."""
+        evictions = await self.tidying.make_room(target_bytes, try_only=try_only)
+        views = [
+            GoneView(len(eviction.blobs), sum(blob.bytes for blob in eviction.blobs), eviction.why)
+            for eviction in evictions
+        ]
+        return FreedView(tuple(eviction for eviction in views if eviction.files))
 
 
 def _in_words(limits: Limits) -> str:
@@ -104,15 +107,15 @@ def _in_words(limits: Limits) -> str:
 
 
 def _at_most(size: int | None) -> str:
-    return "" if size is None else f"{size_text(size)} at most"
+    return "" if size is None else f"at most {size_text(size)}"
 
 
 def _folders_of(data_dir: Path) -> list[PartView]:
-    sizes, bounds = Counter[str](), dict[str, str]()
+    sizes, limit_texts = Counter[str](), dict[str, str]()
     for entry in os.scandir(data_dir):
         if entry.name not in _BLOBS:
-            name, bound = _FOLDERS.get(entry.name.removesuffix("-wal").removesuffix("-shm"), (REST, ""))
-            with suppress(FileNotFoundError):  # it has gone since, or is a link to nothing
+            name, limit_text = _FOLDERS.get(entry.name.removesuffix("-wal").removesuffix("-shm"), (REST, ""))
+            with suppress(FileNotFoundError):  # The entry was just deleted, or is a dangling symlink.
                 sizes[name] += size_of_tree(entry.path) if entry.is_dir() else entry.stat().st_size
-                bounds[name] = bound
-    return [PartView(name, size, bounds[name]) for name, size in sizes.most_common()]
+                limit_texts[name] = limit_text
+    return [PartView(name, size, limit_texts[name]) for name, size in sizes.most_common()]

@@ -1,4 +1,4 @@
-"""Lists what runs left on this disk, and which of it may go."""
+"""Lists the blobs on this disk, and determines which of them may be evicted."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -16,9 +16,11 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
 
-REMEDY: Final = "`coterie disk free` lets them go by age like all others, the setting `keep: all` keeps all for good"
+REMEDY: Final = (
+    "run `coterie disk free` to apply the retention limits to them, or set `keep: all` to keep everything indefinitely"
+)
 FOUND_RUNS_NOTE: Final = "found-runs"
-"""The fate of old runs that an upgrade found in the clock: they STAY until the owner decides, or GO."""
+"""The metadata key for runs from before an upgrade. It is RETAIN until the owner opts in to retention, then PRUNE."""
 STAY: Final = "stay"
 GO: Final = "go"
 
@@ -26,31 +28,34 @@ log = structlog.get_logger(__name__)
 
 
 class ListedBlobs(Protocol):
-    """The blobs, as who looks at them sees them."""
+    """The blob store operations that the inventory needs."""
 
     def kept(self) -> list[KeptBlob]:
-        """All blobs that are here. May be called from threads."""
+        """Return all stored blobs. Thread-safe."""
         ...
 
     def give(self, cids: Iterable[Cid]) -> None:
-        """Notes that the owner of this machine handed these blobs over."""
+        """Mark blobs as added by the owner of this machine, which exempts them from retention."""
         ...
 
     def given(self) -> frozenset[Cid]:
-        """The blobs that the owner of this machine handed over."""
+        """Return the blobs that the owner of this machine added."""
         ...
 
     def found_until_ms(self) -> int | None:
-        """Blobs last used before this time stay until the owner decides; 0 for none, None before anybody looked."""
+        """Return the legacy cutoff: blobs last used before it are retained until the owner opts in to retention.
+
+        Return 0 if there are no such blobs, or None before the first scan.
+        """
         ...
 
     def note_found(self, until_ms: int) -> None:
-        """Notes that."""
+        """Store the legacy cutoff."""
         ...
 
 
 class BlobsHere(NamedTuple):
-    """The blobs on the disk: all, those that may go, and those that can be packed."""
+    """The blobs on disk: all `stored` blobs, the `evictable` ones, and the `idle` ones, which may be compressed."""
 
     kept: list[KeptBlob]
     free: list[KeptBlob]
@@ -59,9 +64,10 @@ class BlobsHere(NamedTuple):
 
 @dataclass(slots=True)
 class Inventory:
-    """`sources` are the trees of executions; `limits` turns the room that there is into bounds.
+    """Classifies the stored blobs.
 
-    `clock_bytes` tells the size of the clock.
+    `sources` returns the source trees of executions, `limits` computes the retention limits from the available disk
+    space, and `clock_bytes` returns the size of the clock.
     """
 
     replica: Replica
@@ -72,58 +78,62 @@ class Inventory:
     free_bytes: Callable[[], int]
     clock_bytes: Callable[[], int] = lambda: 0
     has_decided: bool = False
-    """Has the owner set the limits? Then they count for what an earlier version left here, too."""
+    """Whether the owner configured the limits explicitly. If so, they also apply to data from an earlier release."""
     kept_bytes: int = 0
-    """The room that all blobs take, as of the last look."""
+    """The total size of all blobs at the last scan."""
     found_bytes: int = 0
-    """The size of the files that such a version left here; they stay until the owner decides."""
+    """The size of the data left by an earlier release, which is retained until the owner opts in to retention."""
     started_ms: int = field(default_factory=unix_ms)
 
     async def look(self) -> BlobsHere:
-        """Lists what is here now. Raises UserError."""
+        """List and classify the stored blobs. May raise UserError."""
         needed = await needed_blobs(self.replica)
-        kept = await trio.to_thread.run_sync(self.blobs.kept)
+        stored = await trio.to_thread.run_sync(self.blobs.kept)
         if self.blobs.found_until_ms() is None:
-            self._note_found(kept)
+            self._note_found(stored)
         if self.has_decided:
             self.decide()
         needed |= self.blobs.given()
-        sources, idle = self.sources(), [blob for blob in kept if blob.cid not in needed]
-        free = [blob for blob in idle if blob.cid not in sources]
-        self.kept_bytes = sum(blob.bytes for blob in kept)
-        found_ms = self.found_ms()
+        sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
+        evictable = [blob for blob in idle if blob.cid not in sources]
+        self.kept_bytes = sum(blob.bytes for blob in stored)
+        legacy_cutoff_ms = self.found_ms()
         runs_bytes = self.clock_bytes() if self.store.noted(FOUND_RUNS_NOTE) == STAY else 0
-        self.found_bytes = runs_bytes + sum(blob.bytes for blob in free if blob.used_ms < found_ms)
-        return BlobsHere(kept, free, idle)
+        self.found_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
+        return BlobsHere(stored, evictable, idle)
 
-    def limits_for(self, free: Iterable[KeptBlob]) -> Limits:
-        """The bounds of what nothing needs."""
-        return self.limits(self.free_bytes() + sum(blob.bytes for blob in free))
+    def limits_for(self, evictable: Iterable[KeptBlob]) -> Limits:
+        """Return the retention limits, counting the space used by evictable blobs as available."""
+        return self.limits(self.free_bytes() + sum(blob.bytes for blob in evictable))
 
     def caches(self) -> set[Cid]:
-        """The blobs that are caches and nothing else."""
+        """Return the blobs that are used only as caches."""
         return {cache.blob for cache in self.replica.coterie.removable_caches}
 
     def found_ms(self) -> int:
-        """Files that were last used before this time stay until the owner decides."""
+        """Return the time before which unused files are retained until the owner opts in to retention."""
         return self.blobs.found_until_ms() or 0
 
     def decide(self) -> None:
-        """The owner has decided: what an earlier version left goes like everything else from now on."""
+        """Apply the normal retention limits to the data left by an earlier release."""
         if self.blobs.found_until_ms() != 0:
             self.blobs.note_found(0)
-        self.store.note(FOUND_RUNS_NOTE, GO)  # from the next start on
+        self.store.note(FOUND_RUNS_NOTE, GO)  # Takes effect at the next startup.
         self.found_bytes = 0
 
-    def _note_found(self, kept: Iterable[KeptBlob]) -> None:
-        """Notes what an earlier version left, before anything is ever removed. Of that, what no event names the owner
-        handed over."""
-        found = [blob for blob in kept if blob.used_ms < self.started_ms]
-        others = self.caches() | self.sources()
+    def _note_found(self, stored: Iterable[KeptBlob]) -> None:
+        """Record the blobs left by an earlier release, before anything is evicted.
+
+        Legacy blobs that nothing references are treated as added by the owner.
+        """
+        legacy = [blob for blob in stored if blob.used_ms < self.started_ms]
+        in_use = self.caches() | self.sources()
         self.blobs.give(
-            blob.cid for blob in found if blob.cid not in others and not self.replica.coterie.references(blob.cid)
+            blob.cid for blob in legacy if blob.cid not in in_use and not self.replica.coterie.references(blob.cid)
         )
-        self.blobs.note_found(self.started_ms if found else 0)
-        if found and not self.has_decided:
-            size = size_text(sum(blob.bytes for blob in found))
-            log.warning("files of earlier runs stay until you decide", size=size, remedy=REMEDY)
+        self.blobs.note_found(self.started_ms if legacy else 0)
+        if legacy and not self.has_decided:
+            size = size_text(sum(blob.bytes for blob in legacy))
+            log.warning(
+                "files from an earlier release are exempt from retention until you opt in", size=size, remedy=REMEDY
+            )

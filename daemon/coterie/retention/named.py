@@ -1,4 +1,4 @@
-"""Reads from the stored events what each blob is, and for which workflow it was made."""
+"""Determines the kind and the workflow of each blob from the stored events."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -12,11 +12,11 @@ from coterie_protocols.encoding import Cid
 
 Kind = Literal["logs", "artifacts", "source trees", "caches", "plans and records"]
 EVENTS_AT_A_TIME: Final = 500
-"""The events that are decoded before others have their turn; it takes milliseconds."""
+"""The number of events to decode (in a few milliseconds) before yielding to other tasks."""
 
 
 class Named(NamedTuple):
-    """A blob, what it is, and the run or the workflow that named it."""
+    """A blob, its kind, and the run or workflow that references it."""
 
     blob: Cid
     kind: Kind
@@ -25,19 +25,19 @@ class Named(NamedTuple):
 
 
 async def named_blobs(events: Iterable[bytes]) -> dict[Cid, Named]:
-    """Finds the blobs that events name. Where several name one, the first says what it is.
+    """Find the blobs that the events reference. The first reference to a blob determines its kind.
 
-    The events are ours, and were checked when they came. To read them as such takes a hundred times as long.
+    The events were validated when they were stored, so they are decoded as plain CBOR, which is a hundred times faster.
     """
-    found: dict[Cid, Named] = {}
+    references: dict[Cid, Named] = {}
     for number, event in enumerate(events):
         for op in cast("dict[str, Any]", libipld.decode_dag_cbor(event))["ops"]:
-            with suppress(KeyError, TypeError, AttributeError):  # an op of a later version, or one that is no good
-                for named in _named_in(op):
-                    found.setdefault(named.blob, named)
+            with suppress(KeyError, TypeError, AttributeError):  # Skip malformed ops and ops from newer releases.
+                for reference in _named_in(op):
+                    references.setdefault(reference.blob, reference)
         if number % EVENTS_AT_A_TIME == EVENTS_AT_A_TIME - 1:
             await trio.lowlevel.checkpoint()
-    return found
+    return references
 
 
 def _named_in(op: Mapping[str, Any]) -> Iterator[Named]:
@@ -53,5 +53,5 @@ def _named_in(op: Mapping[str, Any]) -> Iterator[Named]:
             yield Named(op["log"], "logs", run)
         if op.get("steps"):
             yield Named(op["steps"], "plans and records", run)
-        yield from (Named(each["blob"], "artifacts", run) for each in op.get("artifacts", ()))
-        yield from (Named(each["blob"], "caches", run) for each in op.get("caches", ()))
+        yield from (Named(entry["blob"], "artifacts", run) for entry in op.get("artifacts", ()))
+        yield from (Named(entry["blob"], "caches", run) for entry in op.get("caches", ()))

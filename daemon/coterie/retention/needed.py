@@ -1,4 +1,4 @@
-"""Tells which blobs are needed: by runs that go on or are kept, and by workflows that start by themselves."""
+"""Finds the blobs that must be retained: those of unfinished runs, pinned runs and registered workflows."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -11,31 +11,31 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 
 KEPT_RUNS: Final = "kept-runs"
-"""The topic of the notes by which members ask each other to keep a run; their keys are its ids."""
+"""The topic of the notes (replicated key-value entries) that pin runs. The keys are run IDs."""
 AT_A_TIME: Final = 200
-"""Runs that are looked at before others have their turn: a few milliseconds."""
+"""The number of runs to inspect (in a few milliseconds) before yielding to other tasks."""
 
 
 async def needed_blobs(replica: Replica) -> set[Cid]:
-    """Finds the blobs that must stay. Those that are used from now on count as fresh, and need not be among them."""
-    found = {blob for each in replica.coterie.registrations.values() for blob in blobs_of(each.op)}
-    kept = replica.coterie.notes(KEPT_RUNS)
+    """Return the blobs that must be retained. Blobs used after the scan starts are protected by the grace period."""
+    required = {blob for registration in replica.coterie.registrations.values() for blob in blobs_of(registration.op)}
+    pinned = replica.coterie.notes(KEPT_RUNS)
     for number, run in enumerate(replica.runs.all):
-        if run.id in kept or not replica.runs.has_ended(run):
-            found.update(blobs_of_run(run, replica))
+        if run.id in pinned or not replica.runs.has_ended(run):
+            required.update(blobs_of_run(run, replica))
         if number % AT_A_TIME == AT_A_TIME - 1:
             await trio.lowlevel.checkpoint()
-    return found
+    return required
 
 
 def kept_runs(replica: Replica) -> list[Run]:
-    """The runs that are never forgotten, so far as they are known."""
-    found = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.notes(KEPT_RUNS)]
-    return [run for run in found if run is not None]
+    """Return the pinned runs that are known to this peer."""
+    runs = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.notes(KEPT_RUNS)]
+    return [run for run in runs if run is not None]
 
 
 def blobs_of_run(run: Run, replica: Replica) -> Iterator[Cid]:
-    """Its plan and source tree, and the logs, artifacts and records of steps so far."""
+    """Yield a run's plan and source tree, and the logs, artifacts and step records that it has produced so far."""
     if run.submission is not None:
         yield from blobs_of(run.submission.op)
     for done in replica.runs.results(run):

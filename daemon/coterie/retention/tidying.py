@@ -1,4 +1,4 @@
-"""Keeps what runs leave on this disk within bounds: packs what has cooled down, and removes what is old or too much."""
+"""Enforces the retention limits: compresses idle blobs, and evicts expired and excess blobs."""
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -29,55 +29,59 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 
 EVERY_S: Final = 300.0
-"""Between two looks, if a run changed meanwhile, and before the first: a daemon that starts has better things to do,
-and the clock of a machine that starts may be wrong."""
+"""The interval between collections while runs are changing, and the delay before the first collection.
+
+The initial delay keeps startup fast, and the system time may still be wrong just after boot.
+"""
 IDLE_S: Final = 86_400.0
-"""The longest pause: files grow old though nothing happens."""
+"""The interval between collections when nothing changes, since files still expire."""
 PACKING_S_MAX: Final = 300.0
 
 log = structlog.get_logger(__name__)
 
 
 class TidyBlobs(Protocol):
-    """The blobs, as who makes room sees them. All methods may be called from threads."""
+    """The blob store operations that the collector needs. All methods are thread-safe."""
 
     def pack(self, blob: KeptBlob, checkpoint: Callable[[], None]) -> KeptBlob | None:
-        """Packs a file that nobody has used since it was listed, and tells what it takes from then on."""
+        """Compress a blob unless it has been used since it was listed, and return its entry with the new size."""
         ...
 
     def let_go(self, blobs: Sequence[KeptBlob], removal: Removal) -> list[KeptBlob]:
-        """Removes blobs that nobody has used since they were listed. Returns what went."""
+        """Delete the blobs that have not been used since they were listed, and return them."""
         ...
 
     def give_back(self) -> None:
-        """Gives the room of removed blobs back to the file system."""
+        """Return the space of deleted blobs to the file system."""
         ...
 
     def has(self, cid: Cid) -> bool:
-        """Is the whole blob here?"""
+        """Return whether the complete blob is stored locally."""
         ...
 
 
 class TidyLogs(Protocol):
-    """The files of logs."""
+    """The log file operations that the collector needs."""
 
     def runs(self) -> list[RunId]:
-        """The runs of whose attempts files are here."""
+        """Return the runs that have log files on this machine."""
         ...
 
     def forget(self, run: RunId, task: str, attempt: int) -> list[str]:
-        """Removes the file of a closed log, and tells its name."""
+        """Delete the file of a closed log, and return the deleted names."""
         ...
 
     def forget_old(self, since_s: float, until_s: float) -> list[str]:
-        """Removes files that were last written to between two Unix times, and tells their names."""
+        """Delete the files that were last modified between two Unix times, and return their names."""
         ...
 
 
 @dataclass(slots=True)
 class Tidying:
-    """Removes and packs what `inventory` lists. `others` remove what else was not used since a Unix time, and can be
-    had again."""
+    """Evicts and compresses the blobs that `inventory` lists.
+
+    Each of the `cleaners` deletes other recoverable data that has not been used since the given Unix time.
+    """
 
     inventory: Inventory
     changes: Changes[RunId | None]
@@ -88,13 +92,14 @@ class Tidying:
     wall_ms: Callable[[], int]
     others: Sequence[Callable[[float], None]] = ()
     all_cool: bool = True
-    """Was nothing used just now? Else a look at the rest is due soon."""
+    """Whether the last collection found no recently used blobs and compressed none. If not, another is due soon."""
     clock: SteadyClock = field(default_factory=SteadyClock)
     _turn: trio.Lock = field(default_factory=trio.Lock)
 
     async def run(self) -> None:
-        """Runs until cancelled. Errors of the disk are told, and it tries again the next time."""
-        self.clock.is_steady(self.wall_ms() / 1000, trio.current_time())  # it may be set soon after the start
+        """Collect periodically until cancelled. Disk errors are logged, and the next collection retries."""
+        # Take a baseline: the time may jump soon after boot.
+        self.clock.is_steady(self.wall_ms() / 1000, trio.current_time())
         await self._try(self.inventory.look)
         while True:
             with self.changes.watch() as changes:
@@ -104,72 +109,76 @@ class Tidying:
                     while await anext(changes) is None:
                         pass
 
-    async def _try(self, look: Callable[[], Awaitable[object]]) -> None:
+    async def _try(self, operation: Callable[[], Awaitable[object]]) -> None:
         try:
-            await look()
+            await operation()
         except UserError as error:
-            log.warning("files of old runs are not removed", reason=error.message, remedy=error.hint)
+            log.warning("cannot delete the files of old runs", reason=error.message, remedy=error.hint)
 
     async def tidy(self) -> None:
-        """Once. Raises UserError."""
+        """Run one collection. May raise UserError."""
         await self._forget_doubles()
-        here = await self._remove_old()
-        cool = [blob for blob in here.idle if blob.used_ms < self.wall_ms() - FRESH_MS]
-        packed = await trio.to_thread.run_sync(self._pack, [blob for blob in cool if blob.is_file])
-        self.quotas.shrink(packed)
-        self.all_cool = len(cool) == len(here.idle) and not packed
-        await self._remove_excess()  # last: packed files take less
+        listing = await self._remove_old()
+        cold = [blob for blob in listing.idle if blob.used_ms < self.wall_ms() - FRESH_MS]
+        compressed = await trio.to_thread.run_sync(self._pack, [blob for blob in cold if blob.is_file])
+        self.quotas.shrink(compressed)
+        self.all_cool = len(cold) == len(listing.idle) and not compressed
+        await self._remove_excess()  # Do this last, because compression may already have freed enough space.
 
     async def _remove_old(self) -> BlobsHere:
-        """Removes what is too old, and tells what was there before."""
+        """Delete expired files, and return the listing from before the deletion."""
         async with self._turn:
-            here, now_ms, found_ms = await self.inventory.look(), self.wall_ms(), self.inventory.found_ms()
-            days = self.inventory.limits_for(here.free).days
+            listing, now_ms, legacy_cutoff_ms = await self.inventory.look(), self.wall_ms(), self.inventory.found_ms()
+            days = self.inventory.limits_for(listing.free).days
             is_steady = self.clock.is_steady(now_ms / 1000, trio.current_time())
-            for choice in choose(self._decided(here), Limits(days if is_steady else None, None), now_ms):
-                await self._let_go(choice)
+            for eviction in choose(self._decided(listing), Limits(days if is_steady else None, None), now_ms):
+                await self._let_go(eviction)
             if days is not None and is_steady:
-                until_s = now_ms / 1000 - days * DAY_S
-                self.quotas.forget(await trio.to_thread.run_sync(self.logs.forget_old, found_ms / 1000, until_s))
-                for forget_unused in self.others:
-                    await trio.to_thread.run_sync(forget_unused, until_s)
-            return here
+                cutoff_s = now_ms / 1000 - days * DAY_S
+                self.quotas.forget(
+                    await trio.to_thread.run_sync(self.logs.forget_old, legacy_cutoff_ms / 1000, cutoff_s)
+                )
+                for clean in self.others:
+                    await trio.to_thread.run_sync(clean, cutoff_s)
+            return listing
 
     async def _remove_excess(self) -> None:
-        """Removes what takes too much room."""
+        """Evict blobs until the size limits are met."""
         async with self._turn:
-            here, now_ms, caches = await self.inventory.look(), self.wall_ms(), self.inventory.caches()
-            kept = [blob for blob in here.kept if blob.cid in caches]
-            gone = set(await self._let_go(Choice(longest_unused(kept, self.cache_bytes_max, now_ms), TO_MAKE_ROOM)))
-            decided = [blob for blob in self._decided(here) if blob not in gone]
-            for choice in choose(decided, Limits(None, self.inventory.limits_for(decided).bytes_max), now_ms):
-                await self._let_go(choice)
+            listing, now_ms, caches = await self.inventory.look(), self.wall_ms(), self.inventory.caches()
+            cache_blobs = [blob for blob in listing.kept if blob.cid in caches]
+            evicted = set(
+                await self._let_go(Choice(longest_unused(cache_blobs, self.cache_bytes_max, now_ms), TO_MAKE_ROOM))
+            )
+            candidates = [blob for blob in self._decided(listing) if blob not in evicted]
+            for eviction in choose(candidates, Limits(None, self.inventory.limits_for(candidates).bytes_max), now_ms):
+                await self._let_go(eviction)
 
-    def _decided(self, here: BlobsHere) -> list[KeptBlob]:
-        """Leaves out of what may go that about which the owner has yet to decide."""
-        found_ms = self.inventory.found_ms()
-        return [blob for blob in here.free if blob.used_ms >= found_ms]
+    def _decided(self, listing: BlobsHere) -> list[KeptBlob]:
+        """Return the evictable blobs, except legacy blobs that are still exempt from retention."""
+        legacy_cutoff_ms = self.inventory.found_ms()
+        return [blob for blob in listing.free if blob.used_ms >= legacy_cutoff_ms]
 
-    async def make_room(self, bytes_wanted: int, *, try_only: bool = False) -> list[Choice]:
-        """Removes what is beyond the limits now, what was found here included, and more until so much is free.
+    async def make_room(self, target_bytes: int, *, try_only: bool = False) -> list[Choice]:
+        """Evict everything that exceeds the limits, including legacy data, then more until `target_bytes` are freed.
 
-        With `try_only` it only says what would go. Raises UserError.
+        With `dry_run`, only return what would be evicted. May raise UserError.
         """
         async with self._turn:
-            here, now_ms = await self.inventory.look(), self.wall_ms()
-            choices = list(choose(here.free, self.inventory.limits_for(here.free), now_ms))
-            chosen = {blob for choice in choices for blob in choice.blobs}
-            rest = [blob for blob in here.free if blob not in chosen]
-            more = largest(rest, bytes_wanted - sum(blob.bytes for blob in chosen), now_ms)
-            choices += [Choice(more, TO_MAKE_ROOM)] if more else []
+            listing, now_ms = await self.inventory.look(), self.wall_ms()
+            evictions = list(choose(listing.free, self.inventory.limits_for(listing.free), now_ms))
+            selected = {blob for eviction in evictions for blob in eviction.blobs}
+            remaining = [blob for blob in listing.free if blob not in selected]
+            additional = largest(remaining, target_bytes - sum(blob.bytes for blob in selected), now_ms)
+            evictions += [Choice(additional, TO_MAKE_ROOM)] if additional else []
             if try_only:
-                return choices
-            gone = [Choice(await self._let_go(choice), choice.why) for choice in choices]
-            self.inventory.decide()  # last: before, there may be no room for a word
-            return gone
+                return evictions
+            evicted = [Choice(await self._let_go(eviction), eviction.why) for eviction in evictions]
+            self.inventory.decide()  # Do this last, because the disk may have been too full to write to.
+            return evicted
 
     async def _forget_doubles(self) -> None:
-        """Removes the files of logs that are blobs by now, as the clock says."""
+        """Delete the log files whose contents are now stored as blobs, according to the clock."""
         runs = self.inventory.replica.runs
         for run in filter(None, map(runs.get, self.logs.runs())):
             await trio.lowlevel.checkpoint()
@@ -177,30 +186,33 @@ class Tidying:
                 done = runs.result(run, task)
                 if done is not None and done.op.log is not None and self.blobs.has(done.op.log):
                     files = self.logs.forget(run.id, task, done.op.attempt)
-                    self.quotas.forget(files)  # release 0.1.0 charged members for these, too
+                    self.quotas.forget(files)  # Release 0.1.0 also counted these files against member quotas.
 
-    async def _let_go(self, choice: Choice) -> Sequence[KeptBlob]:
-        if not choice.blobs:
+    async def _let_go(self, eviction: Choice) -> Sequence[KeptBlob]:
+        if not eviction.blobs:
             return ()
-        removal = Removal(self.wall_ms(), choice.why)
-        gone = await trio.to_thread.run_sync(self.blobs.let_go, choice.blobs, removal)
-        self.quotas.forget(blob.cid for blob in gone)
+        removal = Removal(self.wall_ms(), eviction.why)
+        evicted = await trio.to_thread.run_sync(self.blobs.let_go, eviction.blobs, removal)
+        self.quotas.forget(blob.cid for blob in evicted)
         await trio.to_thread.run_sync(self.blobs.give_back)
-        if gone:
-            size = size_text(sum(blob.bytes for blob in gone))
-            log.info("files of old runs removed", files=len(gone), size=size, why=choice.why)
-        return gone
+        if evicted:
+            size = size_text(sum(blob.bytes for blob in evicted))
+            log.info("deleted files of old runs", files=len(evicted), size=size, why=eviction.why)
+        return evicted
 
     def _pack(self, blobs: Iterable[KeptBlob]) -> list[KeptBlob]:
-        """Rests as long as it works, since jobs want the processors, and leaves some for the next time: an upgrade may
-        find many gigabytes."""
-        packed: list[KeptBlob] = []
-        until = time.monotonic() + PACKING_S_MAX
+        """Compress blobs, sleeping for as long as each one took, so that jobs get CPU time.
+
+        Stop after COMPRESSION_S_MAX and leave the remainder to the next collection, because there may be many gigabytes
+        after an upgrade.
+        """
+        compressed: list[KeptBlob] = []
+        deadline = time.monotonic() + PACKING_S_MAX
         for blob in blobs:
             trio.from_thread.check_cancelled()
-            if (began := time.monotonic()) > until:
+            if (started := time.monotonic()) > deadline:
                 break
-            if (smaller := self.blobs.pack(blob, trio.from_thread.check_cancelled)) is not None:
-                packed.append(smaller)
-            time.sleep(time.monotonic() - began)
-        return packed
+            if (compressed_blob := self.blobs.pack(blob, trio.from_thread.check_cancelled)) is not None:
+                compressed.append(compressed_blob)
+            time.sleep(time.monotonic() - started)
+        return compressed

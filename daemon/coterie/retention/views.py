@@ -1,4 +1,4 @@
-"""Describes the disk for the control socket."""
+"""API requests and views for disk usage and pinned runs."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -8,7 +8,7 @@ from pydantic import Field
 
 @dataclass(frozen=True, slots=True)
 class PartView:
-    """Files of one kind. `bound` says what bounds them, empty where nothing does."""
+    """The disk usage of one kind of data. `bound` describes its limit, and is empty if there is none."""
 
     name: str
     bytes: int
@@ -18,7 +18,7 @@ class PartView:
 
 @dataclass(frozen=True, slots=True)
 class WorkflowSizeView:
-    """The room that the runs of one workflow take."""
+    """The disk space used by the runs of one workflow."""
 
     workflow: str
     bytes: int
@@ -26,8 +26,11 @@ class WorkflowSizeView:
 
 @dataclass(frozen=True, slots=True)
 class DiskView:
-    """The use of the disk. `found_bytes` were here before files were ever removed, and stay until the owner
-    decides; `kept_runs` are never forgotten."""
+    """This machine's disk usage. `kept_runs` lists the pinned runs, which are never pruned.
+
+    `found_bytes` is the size of the data left by an earlier release, which is retained until the owner opts in to
+    retention.
+    """
 
     data_dir: str
     free_bytes: int
@@ -42,7 +45,7 @@ class DiskView:
 
 @dataclass(frozen=True, slots=True)
 class FreeBody:
-    """Asks for room: all beyond the limits goes, and at least so many bytes. With `try_only` nothing goes."""
+    """A request to delete everything that exceeds the limits, and at least `bytes` bytes. `try_only` is a dry run."""
 
     bytes: Annotated[int, Field(ge=0, le=2**60)] = 0
     try_only: bool = False
@@ -50,7 +53,7 @@ class FreeBody:
 
 @dataclass(frozen=True, slots=True)
 class GoneView:
-    """Files that went, and why, as in "after 30 days"."""
+    """A group of deleted files, and the reason (`why`) as a phrase such as "after 30 days"."""
 
     files: int
     bytes: int
@@ -59,7 +62,7 @@ class GoneView:
 
 @dataclass(frozen=True, slots=True)
 class FreedView:
-    """The files that went, or would go."""
+    """The files that were deleted, or that would be deleted in a dry run."""
 
     gone: tuple[GoneView, ...]
     schema: Literal["coterie.disk-freed/1"] = "coterie.disk-freed/1"
@@ -67,14 +70,14 @@ class FreedView:
 
 @dataclass(frozen=True, slots=True)
 class KeepBody:
-    """Is a run to be kept for good?"""
+    """Whether to pin the run, so that it is retained indefinitely."""
 
     keep: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class KeptRunView:
-    """A run, and whether it is kept for good."""
+    """A run, and whether it is pinned (`kept`)."""
 
     run: str
     kept: bool
