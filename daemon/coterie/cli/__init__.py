@@ -1,4 +1,4 @@
-"""The commands, related ones in one file, loaded when they are used: each imported module delays every start.
+"""The command-line interface. Commands are loaded on demand, because every imported module slows down startup.
 
-They change a daemon through its control socket alone, and import neither the peer nor its adapters.
+Commands talk to a daemon only through its control socket, and import neither the peer nor its adapters.
 """

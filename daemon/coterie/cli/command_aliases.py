@@ -1,4 +1,4 @@
-"""Other words for our commands, also those of gh, docker and nomad. Imported when a word is no command of ours."""
+"""Command aliases, including those of gh, docker and nomad. Imported only for an unknown command."""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -30,27 +30,27 @@ ALIASES: Final[Mapping[str, str]] = {
     "node rm": "peer remove",
     "swarm leave": "leave",
 }
-"""The first word, or two, and the command that does the same."""
+"""Maps the first one or two arguments to the equivalent command."""
 
 ADVICE: Final[Mapping[str, str]] = {
-    "exec": "nothing can be started inside a job; read what it prints: coterie logs RUN JOB --follow",
-    "job": "on the coterie: coterie submit FILE; right here: coterie run FILE",
-    "dispatch": "on the coterie: coterie submit FILE; right here: coterie run FILE",
-    "deploy": "on the coterie: coterie submit FILE; right here: coterie run FILE",
-    "login": "machines join with a token: coterie invite, and there coterie join TOKEN",
-    "auth": "machines join with a token: coterie invite, and there coterie join TOKEN",
-    "restart": "the daemon: coterie stop, then coterie start; a run: coterie rerun RUN",
-    "rm": "old runs go by themselves; stop one: coterie cancel RUN",
-    "node": "the machines: coterie peer list",
+    "exec": "commands cannot be run inside a job; to follow its output: coterie logs RUN JOB --follow",
+    "job": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
+    "dispatch": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
+    "deploy": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
+    "login": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
+    "auth": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
+    "restart": "to restart the daemon: coterie stop, then coterie start; to repeat a run: coterie rerun RUN",
+    "rm": "old runs are deleted automatically; to stop a run: coterie cancel RUN",
+    "node": "to list machines: coterie peer list",
 }
-"""Advice for words that are no command, or could mean more than one."""
+"""Hints for commands that do not exist or are ambiguous."""
 
 WITH_ARGUMENT: Final[Mapping[str, str]] = {"start": ADVICE["job"], "stop": "to stop a run: coterie cancel RUN"}
-"""Words that mean the daemon here, but with an argument something else elsewhere."""
+"""Hints for aliases that control the daemon, but in other tools take an argument and mean something else."""
 
 
 class MeantCommand(NamedTuple):
-    """The command that was meant, the words that named it, and its own arguments; or else advice."""
+    """The target command, the alias as typed, and the remaining arguments; or a hint if there is no target."""
 
     command: Sequence[str]
     typed: str
@@ -59,12 +59,12 @@ class MeantCommand(NamedTuple):
 
 
 def meant_command(arguments: Sequence[str]) -> MeantCommand:
-    """Translates the arguments of `coterie`; empty and without advice if nothing is known."""
-    first, two = arguments[0], " ".join(arguments[:2])
-    if two in ALIASES and len(arguments) > 1 and not (first == "run" and os.path.exists(arguments[1])):
-        return MeantCommand(ALIASES[two].split(" "), two, arguments[2:])
+    """Resolve an alias at the start of `arguments`. An unknown word gives an empty command and no hint."""
+    first, first_two = arguments[0], " ".join(arguments[:2])
+    if first_two in ALIASES and len(arguments) > 1 and not (first == "run" and os.path.exists(arguments[1])):
+        return MeantCommand(ALIASES[first_two].split(" "), first_two, arguments[2:])
     if first in WITH_ARGUMENT and len(arguments) > 1 and not arguments[1].startswith("-"):
-        return MeantCommand((), two, (), WITH_ARGUMENT[first])
+        return MeantCommand((), first_two, (), WITH_ARGUMENT[first])
     if first in ALIASES:
         return MeantCommand(ALIASES[first].split(" "), first, arguments[1:])
     return MeantCommand((), first, (), ADVICE.get(first, ""))

@@ -1,4 +1,4 @@
-"""A click group that imports a command only when it is asked for: start-up time is what users feel first."""
+"""Click groups. `LazyGroup` imports a command only when it is used, to keep startup fast."""
 
 import importlib
 from collections.abc import Iterable, Mapping
@@ -14,23 +14,23 @@ Commands = Mapping[str, tuple[str, str]]
 
 
 class LazyGroup(click.Group):
-    """A group of commands that `where` lists under headings, in the order in which a newcomer needs them."""
+    """A group of lazily imported commands. `sections` maps help headings to commands, in display order."""
 
     def __init__(
-        self, *args: Any, where: Mapping[str, Commands], synonyms: Mapping[str, str] | None = None, **kwargs: Any
+        self, *args: Any, sections: Mapping[str, Commands], synonyms: Mapping[str, str] | None = None, **kwargs: Any
     ) -> None:
         """`synonyms` maps names that are not commands of this group to the command to suggest instead."""
         super().__init__(*args, **kwargs)
         self.synonyms = synonyms or {}
-        self.sections = where
-        self.where: Commands = {name: found for commands in where.values() for name, found in commands.items()}
+        self.sections = sections
+        self.where: Commands = {name: entry for commands in sections.values() for name, entry in commands.items()}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The commands in the order of the help."""
+        """Return the command names in help order."""
         return list(self.where)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Imports the command; None where there is none of that name."""
+        """Import and return the command, or return None if it is unknown."""
         if cmd_name not in self.where:
             return None
         module, _, attribute = self.where[cmd_name][0].partition(":")
@@ -40,49 +40,48 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Names the nearest command where none fits."""
+        """Resolve a command, suggesting the closest match if it is unknown."""
         if args and args[0] not in self.where and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise click.UsageError(f"no command {args[0]!r}{self._meant(ctx, args[0])}", ctx)
+            raise click.UsageError(f"unknown command {args[0]!r}{self._meant(ctx, args[0])}", ctx)
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
-        """The commands that begin so, without importing them, and options."""
+        """Complete command names, without importing the commands, and options."""
         from click.shell_completion import CompletionItem
 
-        found = [CompletionItem(name, help=line) for name, line in self.lines() if name.startswith(incomplete)]
-        return found + click.Command.shell_complete(self, ctx, incomplete)
+        items = [CompletionItem(name, help=line) for name, line in self.lines() if name.startswith(incomplete)]
+        return items + click.Command.shell_complete(self, ctx, incomplete)
 
     def lines(self) -> Iterable[tuple[str, str]]:
-        """Every command and what it does."""
+        """Return the name and summary of each command."""
         return [(name, line) for name, (_, line) in self.where.items()]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Lists the commands without importing them."""
+        """List the commands without importing them."""
         width = max(map(len, self.where))
         for heading, commands in self.sections.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), help_) for name, (_, help_) in commands.items()])
 
     def _meant(self, ctx: click.Context, name: str) -> str:
-        import difflib  # only on this path: it costs a few milliseconds
+        import difflib  # Imported lazily: it takes a few milliseconds.
 
         if name in self.synonyms:
             return f"; did you mean {self.synonyms[name]!r}?"
-        near = difflib.get_close_matches(name, [name for name, _ in self.lines()], n=1)
-        if near:
-            return f"; did you mean {near[0]!r}?"
+        matches = difflib.get_close_matches(name, [name for name, _ in self.lines()], n=1)
+        if matches:
+            return f"; did you mean {matches[0]!r}?"
         for group in self.where:
-            below = self.get_command(ctx, group)
-            if isinstance(below, click.Group) and name in below.list_commands(ctx):
+            subgroup = self.get_command(ctx, group)
+            if isinstance(subgroup, click.Group) and name in subgroup.list_commands(ctx):
                 return f"; did you mean '{group} {name}'?"
         return ""
 
 
 class CommandGroup(click.Group):
-    """A group that lists its commands with their whole first sentence, where click would cut it."""
+    """A group that lists the full first sentence of each command's help, which click would truncate."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Lists the commands in the order of their names."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, _sentence(command.help or "")) for name, command in self.commands.items()])
 

@@ -1,4 +1,4 @@
-"""The command `coterie`: finds the subcommand, and turns every error into one line, a hint and an exit code."""
+"""The `coterie` entry point: dispatch to a subcommand, and turn errors into a message, a hint and an exit code."""
 
 import gc
 import os
@@ -18,87 +18,87 @@ EXIT_INTERRUPTED = 130
 EXIT_BROKEN_PIPE = 141
 EXIT_OUR_BUG = 70  # EX_SOFTWARE of sysexits.h
 GARBAGE_COLLECTED_AT = 100_000
-"""New objects in containers; Python's own 700 are for machines with less memory."""
+"""Container allocations between collections. Python's default of 700 suits machines with less memory."""
 
 COMMANDS = {
     "Workflows": {
         "workflow": (
             "coterie.cli.workflow.group:workflow",
-            "Run workflows here or on the coterie, and look at their runs.",
+            "Run workflows locally or on the coterie, and inspect their runs.",
         ),
-        "act": ("coterie.cli.act.command:act", "Run the workflows that EVENT starts, with the options of act."),
+        "act": ("coterie.cli.act.command:act", "Run the workflows for EVENT with act's options, without Docker."),
         "task": (
             "coterie.cli.cluster.task:task",
-            "Submit tasks for programs of your own, and take them on any machine.",
+            "Submit tasks to your own worker programs on any machine.",
         ),
-        "secret": ("coterie.cli.cluster.secrets:secret", "Set, list and remove the secrets of runs."),
+        "secret": ("coterie.cli.cluster.secrets:secret", "Set, list and remove secrets."),
         "variable": (
             "coterie.cli.cluster.secrets:variable",
-            "Set, list and remove variables: the `vars` context of runs.",
+            "Set, list and remove variables (the `vars` context).",
         ),
         "environment": (
             "coterie.cli.cluster.environment:environment",
-            "Set which branches may use an `environment`, and who approves its jobs.",
+            "Manage branch and approval rules for deployment environments.",
         ),
-        "blob": ("coterie.cli.cluster.blob:blob", "Get and add files by their CIDs."),
+        "blob": ("coterie.cli.cluster.blob:blob", "Store and fetch files by CID."),
         "repository": (
             "coterie.cli.forge.repository:repository",
-            "Watch git directories, and run the workflows of each pushed commit.",
+            "Watch git repositories and run their workflows on push.",
         ),
         "github": (
             "coterie.cli.forge.group:github",
-            "Run tagged workflows of repositories on GitHub, Gitea and Forgejo.",
+            "Run workflows and queued jobs from GitHub, Gitea and Forgejo.",
         ),
         "mcp": ("coterie.agents.command:mcp", "Let an agent run workflows and read their results."),
     },
     "This machine and its coterie": {
-        "init": ("coterie.cli.cluster.init:init", "Make this machine's key and found a coterie."),
+        "init": ("coterie.cli.cluster.init:init", "Create a coterie with this machine as its admin."),
         "join": ("coterie.cli.cluster.init:join", "Join a coterie with a token from `coterie invite`."),
         "up": ("coterie.cli.admin.up:up", "Run the daemon in the foreground."),
-        "down": ("coterie.cli.admin.up:down", "Stop the daemon cleanly."),
-        "status": ("coterie.cli.cluster.status:status", "Show this daemon on one screen."),
-        "top": ("coterie.cli.cluster.top:top", "Show the machines, what runs and what waits, live."),
+        "down": ("coterie.cli.admin.up:down", "Stop the daemon gracefully."),
+        "status": ("coterie.cli.cluster.status:status", "Show the status of the daemon."),
+        "top": ("coterie.cli.cluster.top:top", "Show a live view of machines, running jobs and the queue."),
         "dashboard": (
             "coterie.cli.cluster.dashboard:dashboard",
-            "Open a page with what runs where, what failed and on which line, and why jobs wait.",
+            "Open the web dashboard of runs, failures and queued jobs.",
         ),
-        "invite": ("coterie.cli.cluster.peer:invite", "Print a token with which another machine can join."),
+        "invite": ("coterie.cli.cluster.peer:invite", "Print a token that lets another machine join."),
         "peer": (
             "coterie.cli.cluster.peer:peer",
-            "List the members of the coterie, remove them, and change their roles.",
+            "List, drain and remove members, and change their roles.",
         ),
-        "recovery": ("coterie.cli.cluster.peer:recovery", "Make a key for the day when all admins are lost."),
-        "leave": ("coterie.cli.cluster.membership:leave", "Leave the coterie with this machine."),
-        "disk": ("coterie.cli.admin.disk:disk", "Show who takes how much of this machine's disk, and make room."),
+        "recovery": ("coterie.cli.cluster.peer:recovery", "Create a recovery key, in case all admins are lost."),
+        "leave": ("coterie.cli.cluster.membership:leave", "Remove this machine from the coterie."),
+        "disk": ("coterie.cli.admin.disk:disk", "Show disk usage and free disk space."),
         "policy": (
             "coterie.cli.admin.policy:policy",
-            "Check which jobs this machine allows, and show whose jobs it ran.",
+            "Check jobs against this machine's policy, and show the audit log.",
         ),
-        "notify": ("coterie.cli.admin.notify:notify", "Show who hears when workflows fail, and send a test message."),
-        "service": ("coterie.cli.admin.service:service", "Install the daemon as a systemd service, or remove it."),
-        "config": ("coterie.cli.admin.config:config", "Print every setting with its default."),
-        "backup": ("coterie.cli.admin.backup:backup", "Write this machine's key, clock and files to an archive."),
-        "restore": ("coterie.cli.admin.backup:restore", "Restore this machine from an archive of `coterie backup`."),
+        "notify": ("coterie.cli.admin.notify:notify", "List and test the targets of failure notifications."),
+        "service": ("coterie.cli.admin.service:service", "Install or remove the daemon's systemd service."),
+        "config": ("coterie.cli.admin.config:config", "Print settings with their defaults and descriptions."),
+        "backup": ("coterie.cli.admin.backup:backup", "Back up this machine's key, clock and files to an archive."),
+        "restore": ("coterie.cli.admin.backup:restore", "Restore this machine from a `coterie backup` archive."),
     },
-    "Diagnosis and trials": {
+    "Diagnostics and testing": {
         "network": ("coterie.cli.cluster.network:network", "Show whether other machines can reach this one."),
         "bootstrap": (
             "coterie.cli.cluster.network:bootstrap",
-            "Look for other members now, or show earlier attempts.",
+            "Run peer discovery now, or show past attempts.",
         ),
-        "doctor": ("coterie.cli.admin.doctor:doctor", "Check this machine: settings, data, disk, daemon, tools."),
-        "testnet": ("coterie.cli.admin.testnet:testnet", "Run several daemons on this machine, to try things out."),
+        "doctor": ("coterie.cli.admin.doctor:doctor", "Check this machine's settings, data, disk, daemon and tools."),
+        "testnet": ("coterie.cli.admin.testnet:testnet", "Run a test coterie of several daemons on this machine."),
         "clock": (
             "coterie.cli.cluster.clock:clock",
-            "Show the Merkle clock of this peer: heads, frontier, digest, number of events.",
+            "Show this peer's Merkle clock: heads, frontier, digest and event count.",
         ),
-        "store": ("coterie.cli.cluster.clock:store", "Check the events that this machine stores."),
+        "store": ("coterie.cli.cluster.clock:store", "Verify the events stored on this machine."),
         "completion": (
             "coterie.cli.main:completion",
-            "Print a script that completes commands, options and run ids.",
+            "Print a shell completion script for commands, options and run IDs.",
         ),
     },
-    "From earlier tools": {
+    "Compatibility with earlier tools": {
         "p2p": (
             "coterie.p2p.commands:p2p",
             "Submit and follow workflows by the commands of earlier peer-to-peer tools.",
@@ -111,19 +111,19 @@ COMMANDS = {
 }
 
 SHORT = {
-    "run, logs, list, ps, watch, cancel": "`workflow` can be left out; ps is list.",
-    "start, stop": "The same as up and down.",
+    "run, logs, list, ps, watch, cancel": "The same as `workflow run` and so on; ps means list.",
+    "start, stop": "Aliases for up and down.",
 }
 
 EPILOG = """\b
 First steps:
-  coterie run ci.yml            run a GitHub Actions workflow right here
-  coterie init && coterie up    found a coterie, and start its first daemon
+  coterie run ci.yml            run a GitHub Actions workflow locally
+  coterie init && coterie up    create a coterie and start its first daemon
   coterie invite                then `coterie join TOKEN` on another machine
-  coterie submit ci.yml         run it on whichever machine is free
+  coterie submit ci.yml         run a workflow on any free machine
 
 \b
-Exit codes: 0 done, 1 the run failed, 2 usage, 4 not allowed, 5 not found,
+Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed, 5 not found,
 65 invalid workflow, 69 no daemon, 75 try later, 130 interrupted.
 """
 
@@ -131,8 +131,8 @@ Exit codes: 0 done, 1 the run failed, 2 usage, 4 not allowed, 5 not found,
 @click.group(
     "coterie",
     cls=RootGroup,
-    where=COMMANDS,
-    short=SHORT,
+    sections=COMMANDS,
+    shortcuts=SHORT,
     epilog=EPILOG,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -141,46 +141,49 @@ Exit codes: 0 done, 1 the run failed, 2 usage, 4 not allowed, 5 not found,
     "--socket",
     type=click.Path(path_type=Path),
     metavar="PATH",
-    help="Control socket of the daemon  [default: COTERIE_SOCKET, else that of the user's or the system's service]",
+    help="Control socket of the daemon  [default: COTERIE_SOCKET, else the user's or the system's daemon]",
 )
 def coterie(socket: Path | None) -> None:
-    """Run workflows on machines that trust each other, with no server in the middle."""
+    """Run workflows peer to peer on machines that trust each other, with no central server."""
 
 
 @click.command("completion", epilog='Example:  eval "$(coterie completion bash)"')
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> None:
-    """Print a script that completes commands, options and run ids. Add it to the start-up file of your shell."""
+    """Print a shell completion script for commands, options and run IDs.
+
+    Add it to your shell's startup file.
+    """
     from click.shell_completion import get_completion_class
 
-    kind = get_completion_class(shell)
-    if kind is None:
-        raise UserError(f"no completion for {shell}")
-    print(kind(context.find_root().command, {}, "coterie", "_COTERIE_COMPLETE").source())
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
+        raise UserError(f"completion is not supported for {shell}")
+    print(completion_class(context.find_root().command, {}, "coterie", "_COTERIE_COMPLETE").source())
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
-    """Runs one command and exits with its code."""
-    gc.set_threshold(GARBAGE_COLLECTED_AT)  # most commands end before there is any worth looking for
+    """Run one command and exit with its code."""
+    gc.set_threshold(GARBAGE_COLLECTED_AT)  # most commands exit before a collection is worthwhile
     for stream in (sys.stdout, sys.stderr):
         take_all_text(stream)
     arguments = sys.argv[1:] if arguments is None else arguments
     code = run_command(lambda: coterie.main(list(arguments), "coterie", standalone_mode=False), "--json" in arguments)
     code = _flush() or code
-    gc.freeze()  # or the interpreter would look for garbage among all that there is, before it ends
+    gc.freeze()  # skips the full collection at interpreter exit
     sys.exit(code)
 
 
 def run_command(command: Callable[[], object], as_json: bool) -> int:
-    """Calls `command` and returns its exit code; errors of the user's are told on stderr, bugs with a traceback."""
+    """Call `command` and return its exit code. Print user errors to stderr, and bugs with a traceback."""
     try:
         result = command()
     except UserError as error:
         print_error(error, as_json)
         return error.exit_code
     except click.exceptions.NoArgsIsHelpError as error:
-        print(error.format_message(), file=sys.stderr)  # who types `coterie` alone asks what there is
+        print(error.format_message(), file=sys.stderr)  # a bare `coterie` prints the help
         return error.exit_code
     except click.ClickException as error:
         print_error(_as_user_error(error), as_json)
@@ -190,14 +193,14 @@ def run_command(command: Callable[[], object], as_json: bool) -> int:
         return EXIT_INTERRUPTED
     except BrokenPipeError:
         return _silence_stdout()
-    except Exception as error:  # noqa: BLE001 - the last resort of the process: reported in full, with its own exit code
+    except Exception as error:  # noqa: BLE001 - last resort: print a traceback and use a distinct exit code
         if isinstance(error, ExceptionGroup) and _are_broken_pipes(cast("ExceptionGroup[Exception]", error)):
             return _silence_stdout()
         from coterie.system.blame import told_to_user
 
-        if told := told_to_user(error):
-            print_error(told, as_json)
-            return told.exit_code
+        if user_error := told_to_user(error):
+            print_error(user_error, as_json)
+            return user_error.exit_code
         import traceback
 
         traceback.print_exc()
@@ -225,6 +228,6 @@ def _flush() -> int:
 
 
 def _silence_stdout() -> int:
-    # The reader (`| head`) has gone: point stdout elsewhere, so that the interpreter's own flush at exit is quiet.
+    # The reader (`| head`) has exited. Redirect stdout so that the interpreter's final flush does not fail.
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return EXIT_BROKEN_PIPE

@@ -1,4 +1,4 @@
-"""The options and arguments that commands share, and how a command finds its daemon."""
+"""Options and arguments shared by commands, and the lookup of a command's daemon."""
 
 import os
 from collections.abc import Callable, Collection
@@ -17,58 +17,63 @@ if TYPE_CHECKING:
 COMPLETED_MAX = 50
 WORKFLOWS = Path(".github/workflows")
 DEEP_MAX = 32
-"""The number of folders above this one in which the top of a repository is looked for."""
+"""How many parent directories are searched for the repository root."""
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 repository_option = click.option(
     "--repository",
     "-r",
     metavar="REPO",
-    help="Only for runs of this repository: HOST/OWNER/NAME, its clone URL, or the path of its folder.",
+    help="Apply only to this repository: HOST/OWNER/NAME, a clone URL, or a local path.",
 )
-config_option = click.option("--config", type=click.Path(path_type=Path), metavar="FILE", help="Settings as YAML.")
+config_option = click.option("--config", type=click.Path(path_type=Path), metavar="FILE", help="YAML settings file.")
 data_dir_option = click.option(
-    "--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Key, clock, blobs and logs."
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Data directory for the key, clock, blobs and logs.",
 )
 
 
 def workflows_folder() -> Path | None:
-    """The .github/workflows of this folder, or of the repository around it."""
+    """Return the .github/workflows directory of the working directory or its repository, if any."""
     if WORKFLOWS.is_dir():
         return WORKFLOWS
-    tops = (Path(*[".."] * depth) for depth in range(DEEP_MAX))
-    top = next((top for top in tops if (top / ".git").exists()), Path())
-    return top / WORKFLOWS if (top / WORKFLOWS).is_dir() else None
+    parents = (Path(*[".."] * depth) for depth in range(DEEP_MAX))
+    root = next((root for root in parents if (root / ".git").exists()), Path())
+    return root / WORKFLOWS if (root / WORKFLOWS).is_dir() else None
 
 
 class WorkflowPath(click.Path):
-    """The path of a workflow. A name that is not in this folder is looked for in the repository's .github/workflows."""
+    """A workflow path. A bare file name that does not exist is looked up in the repository's .github/workflows."""
 
     def __init__(self) -> None:
         super().__init__(path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
-        """The path that the file has."""
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
-        if path != Path(path.name) or path.exists() or (folder := workflows_folder()) is None:
+        if path != Path(path.name) or path.exists() or (directory := workflows_folder()) is None:
             return path
-        return folder / path.name if (folder / path.name).is_file() else path
+        return directory / path.name if (directory / path.name).is_file() else path
 
 
 def workflow_or_folder(file: Path | None) -> Path:
-    """The FILE of a command, which may be a folder of them, and by default is the repository's. Raises UserError."""
-    if found := file or workflows_folder():
-        return found
-    raise UserError("there is no FILE, and no .github/workflows here", "go into the repository, or name a FILE")
+    """Return FILE, which may be a directory, or else .github/workflows. Raise UserError if there is neither."""
+    if path := file or workflows_folder():
+        return path
+    raise UserError(
+        "no FILE was specified and no .github/workflows directory was found",
+        "run this inside a repository, or pass a FILE",
+    )
 
 
 def json_option(command: Command) -> Command:
-    """`--json`, for commands that need no daemon."""
-    return click.option("--json", "as_json", is_flag=True, help="Print one JSON document with stable keys.")(command)
+    """Add `--json`, for commands that do not need a daemon."""
+    return click.option("--json", "as_json", is_flag=True, help="Print JSON with stable keys.")(command)
 
 
 def daemon_options(command: Command) -> Command:
-    """`--socket` and `--json`."""
+    """Add `--socket` and `--json`."""
     socket = click.option(
         "--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon."
     )
@@ -76,8 +81,8 @@ def daemon_options(command: Command) -> Command:
 
 
 def client_of(socket: Path | None) -> "Client":
-    """The client for a command's `--socket`, else the one before the subcommand, else the default."""
-    from coterie.client.calls.client import find_client  # commands that need no daemon need not wait for it
+    """Return the client for the command's `--socket`, else the global `--socket`, else the default socket."""
+    from coterie.client.calls.client import find_client  # A slow import that commands without a daemon avoid.
 
     context = click.get_current_context()
     client = find_client(socket or context.find_root().params.get("socket"))
@@ -88,39 +93,39 @@ def client_of(socket: Path | None) -> "Client":
 
 @cache
 def _warn(text: str) -> None:
-    """Passes on a warning of the daemon, once."""
+    """Print a warning from the daemon, at most once."""
     from coterie.cli.render.output import say
     from coterie.cli.render.terminal_text import one_line
 
     say(f"warning: {one_line(text)}")
 
 
-def refuse_options(names: Collection[str], why: str) -> None:
-    """Raises UserError for the first of these parameters of the command, by the option that sets it."""
+def refuse_options(names: Collection[str], purpose: str) -> None:
+    """Raise UserError for the first option of the command whose parameter name is in `names`."""
     for parameter in click.get_current_context().command.params:
         if parameter.name in names:
-            raise UserError(f"{max(parameter.opts, key=len)} is for {why}", "leave it out")
+            raise UserError(f"{max(parameter.opts, key=len)} applies only to {purpose}", "omit the option")
 
 
 def refuse_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
-    """Raises UserError for the empty text that a script gives whose variable is not set: it would match everything."""
+    """Raise UserError for an empty value. It usually comes from an unset shell variable, and would match everything."""
     if value is not None and not value.strip():
         name = parameter.opts[0] if isinstance(parameter, click.Option) else parameter.human_readable_name
-        raise UserError(f"{name} is empty", "is a variable of your script not set?")
+        raise UserError(f"{name} is empty", "check your script for an unset variable")
     return value
 
 
 text_argument = partial(click.argument, callback=refuse_empty)
-"""An argument that names something."""
+"""A click argument that must not be empty."""
 
 
 def run_argument(command: Command) -> Command:
-    """The RUN of a command: `last`, an id or its unique beginning, and what else `targets.find_run` tells."""
+    """Add the RUN argument: `last`, an ID, a unique ID prefix, or any other form that `targets.find_run` accepts."""
     return text_argument("run", shell_complete=_complete_run)(command)
 
 
 def optional_run(command: Command) -> Command:
-    """An optional RUN, otherwise like that of `run_argument`."""
+    """Add an optional RUN argument, as in `run_argument`."""
     return text_argument("run", required=False, shell_complete=_complete_run)(command)
 
 
@@ -130,44 +135,47 @@ def _complete_run(context: click.Context, parameter: click.Parameter, incomplete
 
     client = find_client(context.find_root().params.get("socket"))
     names = ["last", "@last", "@last-failed", *(run.id for run in local_runs())]
-    with suppress(UserError):  # completion has nowhere to complain
+    with suppress(UserError):  # completion cannot show errors
         names += [run["run"] for run in client.runs(COMPLETED_MAX)["runs"]]
         names += [execution["id"] for execution in client.executions(COMPLETED_MAX)]
     return [name for name in names if name.startswith(incomplete)]
 
 
 def is_engine_workflow(path: Path) -> bool:
-    """Is it a `coterie: 1` file? Else it is taken for one of GitHub Actions. Raises UserError where there is none."""
+    """Return whether `path` is a `coterie: 1` file rather than a GitHub Actions workflow.
+
+    Raise UserError if the file cannot be read.
+    """
     from coterie.system.given_file import is_engine_file, workflow_text
 
     return is_engine_file(workflow_text(path))
 
 
 class AdvisedCommand(click.Command):
-    """A command that answers arguments for which it has no place with `advice`: what is wrong, and what to type.
+    """A command that rejects extra arguments with `advice`, an error message and a hint.
 
-    It does not repeat them: one may be a secret.
+    The arguments are not echoed, because one of them may be a secret.
     """
 
     allow_extra_args = True
 
-    def __init__(self, *arguments: Any, advice: tuple[str, str], **more: Any) -> None:
-        super().__init__(*arguments, **more)
+    def __init__(self, *arguments: Any, advice: tuple[str, str], **kwargs: Any) -> None:
+        super().__init__(*arguments, **kwargs)
         self._advice = advice
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Raises UserError for arguments that are left over."""
-        left = super().parse_args(ctx, args)
-        if left and not ctx.resilient_parsing:
+        """Raise UserError if there are extra arguments."""
+        extra = super().parse_args(ctx, args)
+        if extra and not ctx.resilient_parsing:
             raise UserError(*self._advice)
-        return left
+        return extra
 
 
 def given_repository(text: str | None) -> str:
-    """Reads --repository; "" without it. A relative path becomes an absolute one: the daemon works elsewhere."""
+    """Parse --repository, or return "" if it is unset. Paths are made absolute for the daemon."""
     if text is None:
         return ""
-    if not text.strip():  # an unset variable of a script must not open a secret to all
-        raise UserError("--repository is empty", "name a repository, or leave the option out to mean all of them")
+    if not text.strip():  # An unset shell variable must not expose a secret to all repositories.
+        raise UserError("--repository is empty", "name a repository, or omit the option to apply to all repositories")
     is_path = text.startswith((".", "~")) or ("/" not in text and Path(text).is_dir())
     return str(Path(text).expanduser().absolute()) if is_path else text

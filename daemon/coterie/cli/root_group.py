@@ -10,31 +10,31 @@ from coterie_protocols.errors import UserError
 
 
 class RootGroup(LazyGroup):
-    """The group of all commands. It also takes the words in `short`, which the help lists, and those of other tools."""
+    """The root command group. It also accepts the shortcuts listed in the help, and other tools' command names."""
 
-    def __init__(self, *args: Any, short: Mapping[str, str], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, shortcuts: Mapping[str, str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.short = short
+        self.short = shortcuts
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Finds the command that was meant; its usage and examples show the words that were typed."""
+        """Resolve a command or an alias. An alias's usage and examples show the name that was typed."""
         if not args or args[0] in self.where or args[0].startswith("-"):
             return super().resolve_command(ctx, args)
         if args[0] in ("help", "version"):
             return self.resolve_command(ctx, [*args[1:], f"--{args[0]}"])
-        from coterie.cli.command_aliases import meant_command  # most people type what there is
+        from coterie.cli.command_aliases import meant_command  # Needed only for unknown commands.
 
-        meant = meant_command(args)
-        if meant.advice and not ctx.resilient_parsing:
-            raise UserError(f"no command {meant.typed!r}", meant.advice)
-        if not meant.command:
+        alias = meant_command(args)
+        if alias.advice and not ctx.resilient_parsing:
+            raise UserError(f"unknown command {alias.typed!r}", alias.advice)
+        if not alias.command:
             return super().resolve_command(ctx, args)
-        return meant.typed, self._renamed(ctx, meant.command, meant.typed), list(meant.rest)
+        return alias.typed, self._renamed(ctx, alias.command, alias.typed), list(alias.rest)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Runs the command; the hints of its errors have no word more than what was typed."""
+        """Run the command. If `workflow` was omitted on the command line, omit it from error hints too."""
         try:
             return super().invoke(ctx)
         except UserError as error:
@@ -48,24 +48,26 @@ class RootGroup(LazyGroup):
             assert isinstance(command, click.Group)
             command = command.get_command(ctx, name)
         assert command is not None
-        from copy import copy  # most commands start without it
+        from copy import copy  # Not needed by most commands.
 
         renamed = copy(command)
         renamed.epilog = (command.epilog or "").replace(f"coterie {' '.join(path)}", f"coterie {typed}")
         return renamed
 
     def lines(self) -> Iterable[tuple[str, str]]:
-        """The short words too, each with what its command does."""
+        """Return the summaries of the commands and the shortcuts."""
         from coterie.cli.command_aliases import ALIASES
         from coterie.cli.workflow.group import COMMANDS
 
-        told = dict(super().lines())
-        told |= {f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()}
+        summaries = dict(super().lines())
+        summaries |= {
+            f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()
+        }
         words = [word for words in self.short for word in words.split(", ")]
-        return [*super().lines(), *((word, told[ALIASES[word]]) for word in words)]
+        return [*super().lines(), *((word, summaries[ALIASES[word]]) for word in words)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Lists the short words behind the commands."""
+        """List the shortcuts after the commands."""
         super().format_commands(ctx, formatter)
-        with formatter.section("Short words"):
+        with formatter.section("Shortcuts"):
             formatter.write_dl(list(self.short.items()), col_max=max(map(len, self.short)))

@@ -1,4 +1,4 @@
-"""`coterie act`: act's command line, for `alias act='coterie act'`. It asks for what `coterie workflow run` does."""
+"""`coterie act`: an act-compatible front end to `coterie workflow run`, for `alias act='coterie act'`."""
 
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
@@ -11,33 +11,32 @@ from coterie.cli.act.options import ACT_VERSION, FLAGS, WORKFLOWS, options_docum
 from coterie_protocols.errors import UserError
 
 EXIT_FAILED: Final = 1
-"""act knows no other code for what went wrong."""
+"""The only exit code that act uses for errors."""
 
 EPILOG = """\b
 Example:   alias act='coterie act'
-           act -l                                   the jobs, and what starts them
-           act                                      what a push starts, here and now
+           act -l                                   list the jobs and their events
+           act                                      run the push workflows locally
            act pull_request -e event.json           another event, with its payload
            act -j test --matrix python:3.12 -s TOKEN
 
 \b
-More options, one a line: ~/.config/act/actrc, ~/.actrc and ./.actrc
+Default options, one per line: ~/.config/act/actrc, ~/.actrc and ./.actrc
 """
 
 
 class ActCommand(click.Command):
-    """A command that reads its options as act does, and ends with its exit codes."""
+    """A command that parses options like act and uses act's exit codes."""
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """Puts the options of .actrc files before those that were typed."""
+        """Prepend the options from .actrc files to the command-line arguments."""
         with _codes_of_act():
-            kept = [option for path in rc_files() for option in rc_options(path)]
-            return super().make_context(info_name, list(written_out([*kept, *args])), parent, **extra)
+            defaults = [option for path in rc_files() for option in rc_options(path)]
+            return super().make_context(info_name, list(written_out([*defaults, *args])), parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Runs it."""
         with _codes_of_act():
             return super().invoke(ctx)
 
@@ -47,21 +46,23 @@ def _codes_of_act() -> Generator[None]:
     try:
         yield
     except click.UsageError as error:
-        refused = UserError(error.format_message().rstrip("."), "see `coterie act --help`")
-        refused.exit_code = EXIT_FAILED
-        raise refused from None
+        user_error = UserError(error.format_message().rstrip("."), "see `coterie act --help`")
+        user_error.exit_code = EXIT_FAILED
+        raise user_error from None
     except UserError as error:
         error.exit_code = EXIT_FAILED
         raise
 
 
 def _complete(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    """The events, or the jobs, of the workflows that are meant."""
+    """Complete an event or job name from the selected workflows."""
     from coterie.cli.act.workflows import read_workflows
 
-    folder, path = context.params.get("directory") or ".", context.params.get("workflows") or WORKFLOWS
-    found, _ = read_workflows(Path(folder, path), recurse=True)
-    names = {name for each in found for name in (each.events if parameter.name == "event" else each.jobs)}
+    directory, path = context.params.get("directory") or ".", context.params.get("workflows") or WORKFLOWS
+    workflows, _ = read_workflows(Path(directory, path), recurse=True)
+    names = {
+        name for workflow in workflows for name in (workflow.events if parameter.name == "event" else workflow.jobs)
+    }
     return sorted(name for name in names if name.startswith(incomplete))
 
 
@@ -76,11 +77,11 @@ def _complete(context: click.Context, parameter: click.Parameter, incomplete: st
 )
 @click.pass_context
 def act(context: click.Context, /, event: str | None, **options: Any) -> None:
-    """Run the workflows that EVENT starts, with the options of act, but without Docker.
+    """Run the workflows for EVENT with act's options, without Docker.
 
-    EVENT is push, or the only event that the workflows here listen to. Branch and path filters do not count.
+    EVENT defaults to push, or to the only event that the workflows use. Branch and path filters are ignored.
 
-    act's options about images, containers and servers are accepted, and named as without effect.
+    act's options for images, containers and servers are accepted, and reported as having no effect.
     """
     if _tell(context, options):
         return
@@ -88,11 +89,11 @@ def act(context: click.Context, /, event: str | None, **options: Any) -> None:
 
 
 def _tell(context: click.Context, options: Mapping[str, Any]) -> bool:
-    """Answers what needs no workflows."""
+    """Handle --version and the other informational options. Return whether one was set."""
     if options["version"]:
         from importlib.metadata import version
 
-        print(f"act version {ACT_VERSION}, as Coterie {version('coterie')} takes it")
+        print(f"act version {ACT_VERSION}, emulated by Coterie {version('coterie')}")
     elif options["bug_report"]:
         from coterie.cli.admin.doctor import doctor
 
@@ -109,16 +110,16 @@ def _tell(context: click.Context, options: Mapping[str, Any]) -> bool:
     return True
 
 
-def _act(event: str | None, folder: Path, options: Mapping[str, Any]) -> bool:
-    """Lists, draws, checks or runs the workflows; tells whether something failed. Raises UserError."""
+def _act(event: str | None, directory: Path, options: Mapping[str, Any]) -> bool:
+    """List, draw, validate or run the workflows. Return whether anything failed. Raise UserError on invalid input."""
     if not (options["validate"] or options["list"] or options["graph"]):
         from coterie.cli.act.run import run_workflows
 
-        return run_workflows(event, folder, options)
+        return run_workflows(event, directory, options)
     from coterie.cli.act.workflows import find_workflows, meant, print_graph, print_jobs, usual_event
 
-    found, valid = find_workflows(folder / options["workflows"], not options["no_recurse"])
-    listed = event or (usual_event(found, detect=True) if options["detect_event"] else None)
+    workflows, valid = find_workflows(directory / options["workflows"], not options["no_recurse"])
+    listed_event = event or (usual_event(workflows, detect=True) if options["detect_event"] else None)
     if not options["validate"]:
-        (print_jobs if options["list"] else print_graph)(meant(found, listed, options["job"]))
+        (print_jobs if options["list"] else print_graph)(meant(workflows, listed_event, options["job"]))
     return not valid

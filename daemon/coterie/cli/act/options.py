@@ -1,7 +1,7 @@
-"""The command line of `coterie act`: the options of act 0.2.89, its ways to write them, and those in .actrc files.
+"""The options of `coterie act`: those of act 0.2.89, their syntax, and .actrc files.
 
-Source: github.com/nektos/act, cmd/root.go, and what `act --list-options` prints; github.com/spf13/pflag, which reads
-its command line.
+Sources: github.com/nektos/act (cmd/root.go and the output of `act --list-options`), and github.com/spf13/pflag, which
+act uses to parse its command line.
 """
 
 import os
@@ -18,7 +18,7 @@ ACT_VERSION: Final = "0.2.89"
 WORKFLOWS: Final = "./.github/workflows/"
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 Kind = Literal["bool", "string", "stringArray", "int", "uint16"]
-"""The types of options, as `--list-options` names them."""
+"""The option types, as named by `--list-options`."""
 RC_NAME: Final = ".actrc"
 RC_BYTES_MAX: Final = 1024 * 1024
 _VARIABLE: Final = re.compile(r"\$(?:\{([^}]*)\}|([A-Za-z_][A-Za-z0-9_]*|[0-9*#$@!?-]))")
@@ -26,8 +26,11 @@ _VARIABLE: Final = re.compile(r"\$(?:\{([^}]*)\}|([A-Za-z_][A-Za-z0-9_]*|[0-9*#$
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """An option. `idle` ones change nothing here: they are about images, containers and act's own servers. What those
-    with `always` ask for is so in any case."""
+    """An option of act.
+
+    `ignored` options have no effect, mostly because they concern images, containers or act's servers. `always` options
+    request behavior that is always enabled.
+    """
 
     name: str
     help: str
@@ -43,9 +46,9 @@ class Flag:
         return self.name.replace("-", "_")
 
     def option(self, complete: Complete | None = None) -> click.Option:
-        """The option as click knows it. A bool has a value, as in --bind=false: `written_out` sees to it."""
+        """Build the click option. Booleans take a value, as in --bind=false; `normalize_arguments` supplies it."""
         names = [f"--{self.name}", self.key, *([f"-{self.short}"] if self.short else [])]
-        about = f"{self.help}  [default: {self.default}]" if self.default else self.help
+        help_text = f"{self.help}  [default: {self.default}]" if self.default else self.help
         if self.kind == "bool":
             return click.Option(
                 names,
@@ -61,7 +64,7 @@ class Flag:
             multiple=self.kind == "stringArray",
             default=self.default or None,
             metavar=_METAVARS.get(self.name),
-            help=about,
+            help=help_text,
             hidden=self.idle or self.always,
             shell_complete=complete,
         )
@@ -84,55 +87,56 @@ _METAVARS: Final[Mapping[str, str]] = {
 }
 
 _NO_IMAGES: Final = "Jobs run on this machine, not in images."
-_NO_SERVERS: Final = "Artifacts and caches need no server."
+_NO_SERVERS: Final = "Artifacts and caches do not need a server."
 
 FLAGS: Final = (
-    Flag("list", "List the jobs, run none.", "bool", "l"),
-    Flag("graph", "Draw what needs what, run nothing.", "bool", "g"),
-    Flag("dryrun", "Say what would run, and why not; run nothing.", "bool", "n"),
-    Flag("validate", "Check the workflows, run nothing.", "bool"),
-    Flag("workflows", "A workflow, or a folder of them.", short="W", default=WORKFLOWS),
-    Flag("no-recurse", "Leave out the workflows of folders in that folder.", "bool"),
-    Flag("directory", "The source tree.", short="C", default="."),
-    Flag("job", "Only this job and what it needs, whatever the event.", short="j"),
-    Flag("matrix", "Only jobs with this value of their matrix; may repeat.", "stringArray"),
-    Flag("detect-event", "Without EVENT, take the first by name that a workflow listens to.", "bool"),
-    Flag("eventpath", "The event's payload as JSON.", short="e"),
-    Flag("input", "An input of the workflow; may repeat.", "stringArray"),
-    Flag("input-file", "More inputs.", default=".input"),
+    Flag("list", "List the jobs without running them.", "bool", "l"),
+    Flag("graph", "Draw the job dependency graph without running it.", "bool", "g"),
+    Flag("dryrun", "Show which jobs would run or be skipped, without running them.", "bool", "n"),
+    Flag("validate", "Validate the workflows without running them.", "bool"),
+    Flag("workflows", "Workflow file, or directory of workflows.", short="W", default=WORKFLOWS),
+    Flag("no-recurse", "Do not search subdirectories for workflows.", "bool"),
+    Flag("directory", "Root of the source tree.", short="C", default="."),
+    Flag("job", "Run only this job and its dependencies, for any event.", short="j"),
+    Flag("matrix", "Run only jobs with this matrix value (repeatable).", "stringArray"),
+    Flag("detect-event", "Without EVENT, use the workflows' alphabetically first event.", "bool"),
+    Flag("eventpath", "JSON file with the event payload.", short="e"),
+    Flag("input", "Set a workflow input (repeatable).", "stringArray"),
+    Flag("input-file", "Read inputs from this file.", default=".input"),
     Flag(
         "secret",
-        "A secret. NAME alone takes its value from the environment, or asks; other users here can see a typed VALUE.",
+        "Set a secret. Without VALUE, read it from the environment or prompt for it. Other local users can see a "
+        "VALUE on the command line.",
         "stringArray",
         "s",
     ),
-    Flag("secret-file", "More secrets.", default=".secrets"),
-    Flag("var", "A variable of the `vars` context; may repeat.", "stringArray"),
-    Flag("var-file", "More of them.", default=".vars"),
-    Flag("env", "A variable for every step; may repeat.", "stringArray"),
-    Flag("env-file", "More of them.", default=".env"),
-    Flag("actor", "Who started it.", short="a", default="nektos/act"),
-    Flag("defaultbranch", "The default branch, in github.event."),
-    Flag("platform", "Run jobs with this label of runs-on here; the image has no effect.", "stringArray", "P"),
-    Flag("local-repository", "A folder that stands for an action's repository; may repeat.", "stringArray"),
-    Flag("artifact-server-path", "Where to unpack what the jobs upload."),
-    Flag("concurrent-jobs", "Jobs at a time; 0: one a CPU.", "int", default="0"),
-    Flag("watch", "Run again whenever a file of the source tree changes.", "bool", "w"),
-    Flag("quiet", "Show the output of failed steps alone.", "bool", "q"),
-    Flag("verbose", "Show also what each step was given, and skipped steps.", "bool", "v"),
-    Flag("json", "Print the log as JSON, an object a line.", "bool"),
-    Flag("bug-report", "Check this machine, as `coterie doctor`.", "bool"),
+    Flag("secret-file", "Read secrets from this file.", default=".secrets"),
+    Flag("var", "Set a variable in the `vars` context (repeatable).", "stringArray"),
+    Flag("var-file", "Read variables from this file.", default=".vars"),
+    Flag("env", "Set an environment variable for every step (repeatable).", "stringArray"),
+    Flag("env-file", "Read environment variables from this file.", default=".env"),
+    Flag("actor", "User who triggered the event.", short="a", default="nektos/act"),
+    Flag("defaultbranch", "Name of the default branch in github.event."),
+    Flag("platform", "Run jobs with this runs-on label locally; the image is ignored.", "stringArray", "P"),
+    Flag("local-repository", "Use a local directory for an action's repository (repeatable).", "stringArray"),
+    Flag("artifact-server-path", "Directory to extract uploaded artifacts into."),
+    Flag("concurrent-jobs", "Maximum number of concurrent jobs; 0 means one per CPU.", "int", default="0"),
+    Flag("watch", "Run again whenever a file in the source tree changes.", "bool", "w"),
+    Flag("quiet", "Show only the output of failed steps.", "bool", "q"),
+    Flag("verbose", "Also show step inputs and skipped steps.", "bool", "v"),
+    Flag("json", "Print the log as JSON, one object per line.", "bool"),
+    Flag("bug-report", "Check this machine, like `coterie doctor`.", "bool"),
     Flag("list-options", "Print the options as JSON.", "bool"),
     Flag("man-page", "Print this help as a manual page.", "bool"),
     Flag("version", "Print the version.", "bool"),
-    Flag("bind", "Begin each job with a copy of the source tree, without a checkout.", "bool", "b"),
-    Flag("remote-name", "The git remote that names the repository.", default="origin"),
-    Flag("strict", "Workflows are always checked by GitHub's schema.", "bool", always=True),
-    Flag("action-offline-mode", "What was fetched once is never fetched again.", "bool", always=True),
-    Flag("log-prefix-job-id", "Lines always begin with the job's id.", "bool", always=True),
+    Flag("bind", "Start each job with a copy of the source tree, without a checkout.", "bool", "b"),
+    Flag("remote-name", "Git remote that identifies the repository.", default="origin"),
+    Flag("strict", "Workflows are always validated against GitHub's schema.", "bool", always=True),
+    Flag("action-offline-mode", "Downloaded actions are always reused.", "bool", always=True),
+    Flag("log-prefix-job-id", "Log lines always start with the job ID.", "bool", always=True),
     Flag("insecure-secrets", "Secrets are never shown.", "bool", idle=True),
-    Flag("no-skip-checkout", "actions/checkout gives the source tree as it lies.", "bool", idle=True),
-    Flag("use-gitignore", "What git ignores stays out of the jobs.", "bool", default="true", idle=True),
+    Flag("no-skip-checkout", "actions/checkout always provides the working tree.", "bool", idle=True),
+    Flag("use-gitignore", "Files that git ignores are never copied into jobs.", "bool", default="true", idle=True),
     Flag("action-cache-path", "Use the setting action_cache.", idle=True),
     Flag("github-instance", "Use the setting action_url.", idle=True),
     Flag("replace-ghe-action-with-github-com", "Use --local-repository.", "stringArray", idle=True),
@@ -161,7 +165,7 @@ FLAGS: Final = (
 
 
 def options_document() -> list[dict[str, Any]]:
-    """The output of `--list-options`, for editors that ask."""
+    """Build the output of `--list-options`, which editor integrations read."""
     flags = [*FLAGS, Flag("help", "Show this help.", "bool", "h")]
     return [
         {
@@ -180,53 +184,53 @@ _SHORT: Final = {flag.short: flag for flag in FLAGS if flag.short}
 
 
 def rc_files(environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
-    """Files that may hold options: in the user's settings, the home and the working directory. The last one wins."""
+    """Return the actrc paths in the configuration, home and working directories. Later files take precedence."""
     home = Path(environ.get("HOME") or Path.home())
-    usual = home / ("Library/Application Support" if platform.system() == "Darwin" else ".config")
-    given = environ.get("XDG_CONFIG_HOME", "")
-    settings = Path(given) if given.startswith("/") else usual
-    return tuple(dict.fromkeys((settings / "act" / "actrc", home / RC_NAME, Path.cwd() / RC_NAME)))
+    default_dir = home / ("Library/Application Support" if platform.system() == "Darwin" else ".config")
+    xdg_dir = environ.get("XDG_CONFIG_HOME", "")
+    config_dir = Path(xdg_dir) if xdg_dir.startswith("/") else default_dir
+    return tuple(dict.fromkeys((config_dir / "act" / "actrc", home / RC_NAME, Path.cwd() / RC_NAME)))
 
 
 def rc_options(path: Path, environ: Mapping[str, str] = os.environ) -> list[str]:
-    """The options in a file, one a line; other lines are comments. None where there is no file."""
+    """Read the options in a file, one per line. Other lines are comments. A missing file has no options."""
     from coterie.system.given_file import read_given
 
     if not path.is_file():
         return []
-    text = read_given(path, RC_BYTES_MAX, "keep one option a line in it").decode("utf-8-sig", "replace")
+    text = read_given(path, RC_BYTES_MAX, "use one option per line").decode("utf-8-sig", "replace")
     options: list[str] = []
     for line in text.splitlines():
-        option = _VARIABLE.sub(lambda found: environ.get(found[1] or found[2] or "", ""), line.strip())
+        option = _VARIABLE.sub(lambda match: environ.get(match[1] or match[2] or "", ""), line.strip())
         if option.startswith("-"):
             options += re.split(r"\s+", option, maxsplit=1)
     return options
 
 
 def written_out(arguments: Sequence[str]) -> Iterator[str]:
-    """The arguments with every option as `--name=value`, the one form that act and click both read alike.
+    """Rewrite every option as `--name=value`, the only form that act and click parse identically.
 
-    Unknown options stay as they are, for click to refuse.
+    Unknown options are passed through for click to reject.
     """
-    rest = iter(arguments)
-    for argument in rest:
+    remaining = iter(arguments)
+    for argument in remaining:
         if argument == "--":
-            yield from ("--", *rest)
+            yield from ("--", *remaining)
         elif argument.startswith("--"):
             name, equals, _ = argument[2:].partition("=")
             flag = _LONG.get(name)
             if flag is None or equals:
                 yield argument
             else:
-                yield _with_value(name, "true" if flag.kind == "bool" else next(rest, None))
+                yield _with_value(name, "true" if flag.kind == "bool" else next(remaining, None))
         elif argument.startswith("-") and len(argument) > 1:
-            yield from _bundle(argument[1:], rest)
+            yield from _bundle(argument[1:], remaining)
         else:
             yield argument
 
 
-def _bundle(letters: str, rest: Iterator[str]) -> Iterator[str]:
-    """`-vn`, `-jtest`, `-j=test`, `-vj test`, `-b=false`."""
+def _bundle(letters: str, remaining: Iterator[str]) -> Iterator[str]:
+    """Expand short options such as `-vn`, `-jtest`, `-j=test`, `-vj test` and `-b=false`."""
     while letters:
         letter, letters = letters[0], letters[1:]
         flag = _SHORT.get(letter)
@@ -237,11 +241,11 @@ def _bundle(letters: str, rest: Iterator[str]) -> Iterator[str]:
             yield _with_value(flag.name, letters[1:])
             return
         if flag.kind != "bool":
-            yield _with_value(flag.name, letters or next(rest, None))
+            yield _with_value(flag.name, letters or next(remaining, None))
             return
         yield _with_value(flag.name, "true")
 
 
 def _with_value(name: str, value: str | None) -> str:
-    """Writes an option as an argument. Without a value, click says that the option needs one."""
+    """Format an option as one argument. If `value` is None, click will report the missing value."""
     return f"--{name}" if value is None else f"--{name}={value}"

@@ -1,4 +1,4 @@
-"""Asks for the runs that act's options mean, workflow by workflow, and again when the source tree changes."""
+"""Run the workflows that act's options select, one at a time, and rerun them when the source tree changes."""
 
 import sys
 import time
@@ -32,28 +32,31 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.inputs import DISPATCH
 
 HOST: Final = "-self-hosted"
-"""Act's word for running a job without an image, as all jobs run here."""
+"""act's pseudo-image for running a job directly on the host."""
 LOOK_S: Final = 1.0
-"""The seconds between two looks at the tree."""
+"""The interval at which --watch scans the source tree."""
 
 
-def run_workflows(event: str | None, folder: Path, options: Mapping[str, Any]) -> bool:
-    """Runs what is meant, again and again with --watch; tells whether something failed. Raises UserError."""
+def run_workflows(event: str | None, directory: Path, options: Mapping[str, Any]) -> bool:
+    """Run the selected workflows, repeatedly with --watch. Return whether any failed.
+
+    Raise UserError if no workflow matches.
+    """
     _name_idle(options["platform"])
     if options["bind"]:
-        say("--bind: jobs begin with a copy of the source tree; what they write stays in the copy")
-    values = values_given(options, folder)
+        say("--bind: jobs start with a copy of the source tree; their changes are not written back")
+    values = values_given(options, directory)
     artifacts = options["artifact_server_path"] and Path(options["artifact_server_path"]).resolve()
     failed = False
-    for _ in changes(folder, artifacts) if options["watch"] else [None]:
-        found, valid = find_workflows(folder / options["workflows"], not options["no_recurse"])
-        event = event or usual_event(found, options["detect_event"])
-        chosen = meant(found, event, options["job"])
-        if not chosen:
-            what = f"has a job {options['job']!r}" if options["job"] else f"listens to {event}"
-            raise UserError(f"no workflow {what}", "see what there is: coterie act -l")
+    for _ in changes(directory, artifacts) if options["watch"] else [None]:
+        workflows, valid = find_workflows(directory / options["workflows"], not options["no_recurse"])
+        event = event or usual_event(workflows, options["detect_event"])
+        selected = meant(workflows, event, options["job"])
+        if not selected:
+            criterion = f"has a job {options['job']!r}" if options["job"] else f"is triggered by {event}"
+            raise UserError(f"no workflow {criterion}", "list the workflows with `coterie act -l`")
         codes = list(
-            _codes(chosen, _request(event, folder, options, values), values, {**options, "artifacts": artifacts})
+            _codes(selected, _request(event, directory, options, values), values, {**options, "artifacts": artifacts})
         )
         failed = any(codes) or not valid
         if EXIT_INTERRUPTED in codes:
@@ -62,23 +65,25 @@ def run_workflows(event: str | None, folder: Path, options: Mapping[str, Any]) -
 
 
 def _codes(
-    chosen: Sequence[FoundWorkflow], request: RunRequest, values: GivenValues, options: Mapping[str, Any]
+    selected: Sequence[FoundWorkflow], request: RunRequest, values: GivenValues, options: Mapping[str, Any]
 ) -> Iterator[int]:
-    """Runs one workflow after the other, until the user has had enough."""
-    given = {
+    """Run the workflows in order and yield their exit codes. Stop if the user interrupts a run."""
+    run_options = {
         "dry_run": options["dryrun"],
         "quiet": options["quiet"],
         "verbose": options["verbose"],
         "jobs_max": options["concurrent_jobs"] or None,
         "artifacts": options["artifacts"],
     }
-    for number, found in enumerate(chosen):
-        if len(chosen) > 1 and not options["json"]:
-            say(f"{chr(10) if number else ''}{paint(found.name, 'bold', sys.stderr)} ({found.path.name})")
-        show = JsonLines(found.name, options["quiet"], options["verbose"]) if options["json"] else None
+    for number, workflow in enumerate(selected):
+        if len(selected) > 1 and not options["json"]:
+            say(f"{chr(10) if number else ''}{paint(workflow.name, 'bold', sys.stderr)} ({workflow.path.name})")
+        reporter = JsonLines(workflow.name, options["quiet"], options["verbose"]) if options["json"] else None
         try:
-            code = run_request(_for(found, request), values, options["json"] and options["dryrun"], given, show=show)
-        except UserError as error:  # the others can run all the same
+            code = run_request(
+                _for(workflow, request), values, options["json"] and options["dryrun"], run_options, show=reporter
+            )
+        except UserError as error:  # The remaining workflows can still run.
             print_error(error, options["json"])
             code = error.exit_code
         yield code
@@ -86,14 +91,14 @@ def _codes(
             return
 
 
-def _request(event: str, folder: Path, options: Mapping[str, Any], values: GivenValues) -> RunRequest:
-    """The part of the request that all workflows share."""
-    env, inputs = environment_given(options, folder), inputs_given(options, folder)
+def _request(event: str, directory: Path, options: Mapping[str, Any], values: GivenValues) -> RunRequest:
+    """Build the part of the request that all workflows share."""
+    env, inputs = environment_given(options, directory), inputs_given(options, directory)
     return RunRequest(
         file="",
-        tree=str(folder),
+        tree=str(directory),
         event=event,
-        payload=payload_given(options, folder),
+        payload=payload_given(options, directory),
         inputs=inputs,
         jobs=(options["job"],) if options["job"] else (),
         matrix=matrix_values(options["matrix"]),
@@ -103,28 +108,28 @@ def _request(event: str, folder: Path, options: Mapping[str, Any], values: Given
         labels=tuple(label for label, _, image in map(_partition, options["platform"]) if image),
         actions=dict(_action(text) for text in options["local_repository"]),
         actor=options["actor"],
-        git=facts_given(options, folder, env),
+        git=facts_given(options, directory, env),
         checked_out=options["bind"],
         as_act=True,
     )
 
 
-def _for(found: FoundWorkflow, request: RunRequest) -> RunRequest:
-    """The request for one workflow. One that is meant for its job alone may listen to other events."""
+def _for(workflow: FoundWorkflow, request: RunRequest) -> RunRequest:
+    """Return the request for one workflow. A workflow selected by --job may not be triggered by the event."""
     event = request.event
-    if event not in found.events:
-        event = DISPATCH if DISPATCH in found.events else found.events[0]
-        say(f"{found.path.name} does not listen to {request.event}: it runs for {event}")
-    return replace(request, file=str(found.path), event=event)
+    if event not in workflow.events:
+        event = DISPATCH if DISPATCH in workflow.events else workflow.events[0]
+        say(f"{workflow.path.name} is not triggered by {request.event}; running it for {event}")
+    return replace(request, file=str(workflow.path), event=event)
 
 
 def _action(text: str) -> tuple[str, str]:
-    """`owner/repo@ref` and its folder; the address of a server before it does not count."""
-    name, _, folder = text.partition("=")
+    """Parse a --local-repository value into `owner/repo@ref` and a directory. A leading server URL is ignored."""
+    name, _, directory = text.partition("=")
     repository, at, ref = name.partition("@")
-    if not at or not folder:
+    if not at or not directory:
         raise UserError(f"--local-repository {text!r} is not of the form OWNER/REPO@REF=DIR")
-    return f"{'/'.join(repository.split('/')[-2:])}@{ref}", str(Path(folder).resolve())
+    return f"{'/'.join(repository.split('/')[-2:])}@{ref}", str(Path(directory).resolve())
 
 
 def _partition(text: str) -> tuple[str, str, str]:
@@ -132,25 +137,27 @@ def _partition(text: str) -> tuple[str, str, str]:
 
 
 def _name_idle(platforms: Iterable[str]) -> None:
-    """Says once which of the options that were given change nothing here."""
+    """Print one warning that lists the supplied options that have no effect."""
     source = click.get_current_context().get_parameter_source
-    idle = [f"--{flag.name}" for flag in FLAGS if flag.idle and source(flag.key) is ParameterSource.COMMANDLINE]
+    ignored = [f"--{flag.name}" for flag in FLAGS if flag.idle and source(flag.key) is ParameterSource.COMMANDLINE]
     if any(image not in ("", HOST) for _, _, image in map(_partition, platforms)):
-        idle.append("images (-P)")
-    if idle:
-        say(f"without effect here: {', '.join(idle)}")
+        ignored.append("images (-P)")
+    if ignored:
+        say(f"ignoring options that have no effect: {', '.join(ignored)}")
 
 
-def changes(folder: Path, written: Path | None) -> Iterator[None]:
-    """Yields at once, then whenever a file of the tree has changed, until Ctrl-C. What a run writes into the folder
-    `written` does not count."""
-    before: dict[str, tuple[int, int]] | None = None
+def changes(directory: Path, artifacts_dir: Path | None) -> Iterator[None]:
+    """Yield immediately and then after each change to the source tree, until Ctrl-C.
+
+    Changes under `artifacts_dir` are ignored, because runs write there.
+    """
+    previous: dict[str, tuple[int, int]] | None = None
     while True:
-        now = _state(folder, written)
-        if now != before:
-            before = now
+        current = _state(directory, artifacts_dir)
+        if current != previous:
+            previous = current
             yield
-            say(f"waiting for changes in {folder}; Ctrl-C ends it")
+            say(f"watching {directory} for changes; press Ctrl-C to stop")
             continue
         try:
             time.sleep(LOOK_S)
@@ -158,16 +165,16 @@ def changes(folder: Path, written: Path | None) -> Iterator[None]:
             return
 
 
-def _state(folder: Path, written: Path | None) -> dict[str, tuple[int, int]]:
-    """Time and size of each file."""
+def _state(directory: Path, artifacts_dir: Path | None) -> dict[str, tuple[int, int]]:
+    """Return the modification time and size of each file."""
     state: dict[str, tuple[int, int]] = {}
-    for name in source_names(folder):
-        path = folder / name
-        if written is not None and path.is_relative_to(written):
+    for name in source_names(directory):
+        path = directory / name
+        if artifacts_dir is not None and path.is_relative_to(artifacts_dir):
             continue
         try:
-            found = path.lstat()
+            file_stat = path.lstat()
         except OSError:
-            continue  # it has just gone
-        state[name] = (found.st_mtime_ns, found.st_size)
+            continue  # The file was just deleted.
+        state[name] = (file_stat.st_mtime_ns, file_stat.st_size)
     return state

@@ -11,19 +11,20 @@ data_dir_option = click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="The daemon's data  [default: as in its settings]",
+    help="Data directory  [default: from the settings]",
 )
 
 
 @click.command("backup", epilog="Example:  sudo coterie backup /mnt/backups/office.tar.gz")
 @json_option
 @data_dir_option
-@click.option("--without-files", is_flag=True, help="Leave out blobs, logs and artifacts.")
+@click.option("--without-files", is_flag=True, help="Exclude blobs, logs and artifacts.")
 @click.argument("archive", type=click.Path(path_type=Path), metavar="FILE")
 def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: Path) -> None:
-    """Write this machine's key, clock and files to an archive.
+    """Back up this machine's key, clock and files to an archive.
 
-    Its settings and secrets too. The daemon may run meanwhile. Whoever has the archive can pose as this machine.
+    The archive includes settings and secrets, so anyone who has it can impersonate this machine. The daemon can keep
+    running during the backup.
     """
     from coterie.admin.backup.contents import require_own, settings_path
     from coterie.admin.backup.writing import write_backup
@@ -33,45 +34,45 @@ def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: P
 
     path = settings_path()
     settings = read_settings_file(path) if path.exists() else SettingsFile(path)
-    where = data_dir or load_settings().data_dir
+    directory = data_dir or load_settings().data_dir
     if data_dir is None:
-        require_own(where)
-    manifest = write_backup(where, settings, archive, not without_files, rfc3339(unix_ms()))
+        require_own(directory)
+    manifest = write_backup(directory, settings, archive, not without_files, rfc3339(unix_ms()))
     size = archive.stat().st_size
     if as_json:
         print_json({"schema": "coterie.backup/1", "archive": str(archive), "bytes": size, "peer": manifest.peer})
         return
     print(archive)
     say(f"{paint('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, {size / 1024**2:.1f} MiB")
-    say("keep it as safe as the machine: it holds the key and the secrets")
+    say("store the archive securely: it contains this machine's key and secrets")
 
 
 @click.command("restore", epilog="Example:  sudo coterie restore office.tar.gz && sudo coterie service install")
 @json_option
 @data_dir_option
-@click.option("--replace", is_flag=True, help="Remove the data of the coterie that is there.")
+@click.option("--replace", is_flag=True, help="Delete the existing coterie data first.")
 @click.argument("archive", type=click.Path(path_type=Path), metavar="FILE")
 def restore(as_json: bool, data_dir: Path | None, replace: bool, archive: Path) -> None:
-    """Restore this machine from an archive of `coterie backup`. The daemon has to be stopped.
+    """Restore this machine from a `coterie backup` archive.
 
-    Settings come back too, unless --data-dir is given. When the daemon starts, it gets from other members what was
-    written since the backup, before it writes anything itself.
+    Stop the daemon first. Settings are restored too, unless --data-dir is set. On its next start, the daemon fetches
+    newer events from other members before it writes any.
     """
     from coterie.admin.backup.contents import data_dir_of, put_settings, settings_path
     from coterie.admin.backup.restoring import read_manifest, restore_backup
 
-    where = data_dir or data_dir_of(read_manifest(archive))
-    restored = restore_backup(archive, where, replace)
-    manifest, told = restored.manifest, ""
+    directory = data_dir or data_dir_of(read_manifest(archive))
+    restored = restore_backup(archive, directory, replace)
+    manifest, settings_message = restored.manifest, ""
     if restored.settings is not None and data_dir is None:
-        told = put_settings(restored.settings, settings_path())
+        settings_message = put_settings(restored.settings, settings_path())
     if as_json:
-        print_json({"schema": "coterie.restored/1", "data_dir": str(where), "peer": manifest.peer})
+        print_json({"schema": "coterie.restored/1", "data_dir": str(directory), "peer": manifest.peer})
         return
-    print(where)
+    print(directory)
     say(f"{paint('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, as of {manifest.made}")
-    if told:
-        say(f"{paint('✓', 'green')} {told}")
+    if settings_message:
+        say(f"{paint('✓', 'green')} {settings_message}")
     if restored.has_moved:
-        say(f"{paint('!', 'yellow')} never start the old machine again: two with one key take no work")
+        say(f"{paint('!', 'yellow')} do not start the old machine again: two machines with the same key accept no work")
     say("next: coterie up, or sudo coterie service install")

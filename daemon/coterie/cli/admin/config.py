@@ -15,12 +15,12 @@ from coterie.cli.render.output import print_json, print_table
 from coterie_protocols.errors import NotFound
 
 _BLOCK: Final = re.compile(r"((?:^#.*\n)*)^([a-z]\w*):.*\n(?:^ .*\n)*", re.MULTILINE)
-"""A setting in the file that explains them: its comment, its line, and the items of a list."""
+"""One setting in the annotated settings file: its comment, its line, and any list items."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExplainedSetting:
-    """A setting as the file explains it; `text` is all of that."""
+    """A setting from the annotated settings file. `text` is its whole block, including the comment."""
 
     name: str
     comment: str
@@ -28,37 +28,39 @@ class ExplainedSetting:
 
 
 def _complete(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    return [each.name for each in _explained(_text()) if each.name.startswith(incomplete)]
+    return [setting.name for setting in _explained(_text()) if setting.name.startswith(incomplete)]
 
 
 @click.command(
     "config",
     epilog="""\b
 Example:   coterie config isolation
-           coterie config isolation >> ~/.config/coterie/coterie.yaml     then change it there
+           coterie config isolation >> ~/.config/coterie/coterie.yaml     then edit it there
            coterie config --current""",
 )
 @json_option
 @click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=_complete)
-@click.option("--current", is_flag=True, help="Print the values in force here, and where each comes from.")
-@click.option("--config", "file", type=click.Path(path_type=Path), metavar="FILE", help="Settings as YAML.")
+@click.option("--current", is_flag=True, help="Print the effective values and the source of each.")
+@click.option("--config", "file", type=click.Path(path_type=Path), metavar="FILE", help="YAML settings file.")
 def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None) -> None:
-    """Print every setting with its default, and what it means; with NAMEs only these.
+    """Print settings with their defaults and descriptions.
 
-    The output is a settings file: keep what you change of it in ~/.config/coterie/coterie.yaml, or for the machine's
-    daemon in /etc/coterie/coterie.yaml. Needs no daemon.
+    Prints all settings, or only each NAME. The output is a valid settings file: save your changes in
+    ~/.config/coterie/coterie.yaml, or in /etc/coterie/coterie.yaml for the system daemon. Does not need a daemon.
     """
     text = _text()
-    chosen = _chosen(list(_explained(text)), names)
+    selected = _chosen(list(_explained(text)), names)
     if current or file is not None:
-        _print_current(chosen, file, as_json)
+        _print_current(selected, file, as_json)
     elif as_json:
         import yaml
 
         defaults = yaml.safe_load(text)
-        _print_document([{"name": each.name, "default": defaults[each.name], **_about(each)} for each in chosen])
+        _print_document(
+            [{"name": setting.name, "default": defaults[setting.name], **_about(setting)} for setting in selected]
+        )
     else:
-        print("\n".join(each.text.rstrip() for each in chosen) if names else text.rstrip())
+        print("\n".join(setting.text.rstrip() for setting in selected) if names else text.rstrip())
 
 
 def _text() -> str:
@@ -66,37 +68,42 @@ def _text() -> str:
 
 
 def _explained(text: str) -> Iterator[ExplainedSetting]:
-    for found in _BLOCK.finditer(text):
-        comment = " ".join(line.removeprefix("#").strip() for line in found[1].splitlines())
-        yield ExplainedSetting(found[2], comment, found[0])
+    for match in _BLOCK.finditer(text):
+        comment = " ".join(line.removeprefix("#").strip() for line in match[1].splitlines())
+        yield ExplainedSetting(match[2], comment, match[0])
 
 
-def _chosen(known: Sequence[ExplainedSetting], names: Sequence[str]) -> Sequence[ExplainedSetting]:
-    by_name = {each.name: each for each in known}
+def _chosen(settings: Sequence[ExplainedSetting], names: Sequence[str]) -> Sequence[ExplainedSetting]:
+    by_name = {setting.name: setting for setting in settings}
     for name in names:
         if name not in by_name:
             import difflib
 
-            near = difflib.get_close_matches(name, by_name, n=1)
-            raise NotFound(f"there is no setting {name!r}", f"see `coterie config {near[0]}`" if near else "")
-    return [by_name[name] for name in names] if names else known
+            matches = difflib.get_close_matches(name, by_name, n=1)
+            raise NotFound(f"unknown setting {name!r}", f"see `coterie config {matches[0]}`" if matches else "")
+    return [by_name[name] for name in names] if names else settings
 
 
-def _print_current(chosen: Sequence[ExplainedSetting], file: Path | None, as_json: bool) -> None:
+def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_json: bool) -> None:
     from coterie.settings.settings import load_settings, origins
 
     values = load_settings(file).model_dump(mode="json")
-    came = origins(file)
+    sources = origins(file)
     if as_json:
         _print_document(
             [
-                {"name": each.name, "value": values[each.name], "from": came.get(each.name, "default"), **_about(each)}
-                for each in chosen
+                {
+                    "name": setting.name,
+                    "value": values[setting.name],
+                    "from": sources.get(setting.name, "default"),
+                    **_about(setting),
+                }
+                for setting in selected
             ]
         )
         return
-    rows = [[each.name, came.get(each.name, "default"), _shown(values[each.name])] for each in chosen]
-    print_table(["setting", "from", "value"], rows)
+    rows = [[setting.name, sources.get(setting.name, "default"), _shown(values[setting.name])] for setting in selected]
+    print_table(["setting", "source", "value"], rows)
 
 
 def _about(setting: ExplainedSetting) -> dict[str, str]:

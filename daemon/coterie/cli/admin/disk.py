@@ -1,4 +1,4 @@
-"""`coterie disk`: who takes how much of this machine's disk, and how to make room."""
+"""`coterie disk`: show disk usage and free disk space."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,12 +17,11 @@ from coterie.sandbox.processes.limits import size_text
 
 
 class Size(click.ParamType[int, str]):
-    """An amount such as 5GiB, in bytes."""
+    """A size such as 5GiB, converted to bytes."""
 
     name = "size"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """Reads the text; fails with a usage error."""
         try:
             return size_bytes(value)
         except ValueError as error:
@@ -33,9 +32,10 @@ class Size(click.ParamType[int, str]):
 @daemon_options
 @click.pass_context
 def disk(context: click.Context, /, socket: Path | None, as_json: bool) -> None:
-    """Show who takes how much of this machine's disk, and make room.
+    """Show disk usage and free disk space.
 
-    What runs leave goes by age and by a share of the disk, as the setting `keep` says: see `coterie config keep`.
+    The files of finished runs are deleted by age and by disk quota. See `coterie config keep` for the retention
+    settings.
     """
     if context.invoked_subcommand is None:
         client = client_of(socket)
@@ -44,51 +44,51 @@ def disk(context: click.Context, /, socket: Path | None, as_json: bool) -> None:
             print_json(document)
         else:
             _show(text_alone(document))
-            show(f"the clock has {history_told(client.clock())}")
+            show(f"history: {history_told(client.clock())}")
 
 
 @disk.command("free", epilog="Example:  coterie disk free 5GiB --dry-run")
 @daemon_options
 @click.argument("size", type=Size(), required=False)
-@click.option("--dry-run", is_flag=True, help="Only say what would go.")
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted without deleting it.")
 def free(socket: Path | None, as_json: bool, size: int | None, dry_run: bool) -> None:
-    """Make room now: remove what the setting `keep` lets go, and more until SIZE is free.
+    """Delete expired files now, and more until SIZE is free.
 
-    The oldest and largest files go first. Those of runs that go on, or that `coterie workflow keep` keeps, never do.
-    What an earlier version left here goes by the setting from then on, too.
+    The oldest and largest files are deleted first. Files of active runs and of runs pinned with `coterie workflow keep`
+    are never deleted. After this command, the `keep` setting also applies to files left by earlier versions.
     """
     document = client_of(socket).free_disk(size or 0, dry_run)
     if as_json:
         print_json(document)
         return
-    for gone in document["gone"]:
-        verb = "would go" if dry_run else "went"
-        show(f"{count(gone['files'], 'file')} of {size_text(gone['bytes'])} {verb} {gone['why']}")
-    total = sum(gone["bytes"] for gone in document["gone"])
+    for deletion in document["gone"]:
+        verb = "would delete" if dry_run else "deleted"
+        show(f"{verb} {count(deletion['files'], 'file')} ({size_text(deletion['bytes'])}) {deletion['why']}")
+    total = sum(deletion["bytes"] for deletion in document["gone"])
     if total < (size or 0):
-        say("no more can go: all else is needed by runs that go on or are kept, or was used just now")
+        say("cannot free more: the remaining files belong to active or pinned runs, or were used recently")
     elif not document["gone"]:
-        say("there is nothing to remove: `coterie disk free 5GiB` removes files before their time")
+        say("nothing has expired; to delete files early, pass a size: coterie disk free 5GiB")
 
 
 def _show(disk: DiskDocument) -> None:
-    show(f"{paint(disk['data_dir'], 'bold')}: {size_text(disk['free_bytes'])} of the disk are free")
+    show(f"{paint(disk['data_dir'], 'bold')}: {size_text(disk['free_bytes'])} free")
     rows = [
         [part["name"], size_text(part["bytes"]), "" if part["files"] is None else str(part["files"]), part["bound"]]
         for part in disk["parts"]
     ]
-    print_table(["what", "size", "files", "bounded by"], rows)
+    print_table(["category", "size", "files", "limit"], rows)
     _show_workflows(disk["workflows"])
     if disk["kept_runs"]:
-        show(f"kept for good: {', '.join(map(short_run, disk['kept_runs']))}")
+        show(f"pinned runs: {', '.join(map(short_run, disk['kept_runs']))}")
     if disk["found_bytes"]:
         show(
-            f"{size_text(disk['found_bytes'])} of earlier runs stay until you decide: "
-            "`coterie disk free` lets them go by age, too"
+            f"{size_text(disk['found_bytes'])} from earlier runs is not subject to retention yet; run `coterie "
+            "disk free` to let it expire too"
         )
 
 
 def _show_workflows(workflows: Sequence[WorkflowSizeDocument]) -> None:
     if workflows:
         show("")
-        print_table(["workflow", "size"], [[each["workflow"], size_text(each["bytes"])] for each in workflows])
+        print_table(["workflow", "size"], [[usage["workflow"], size_text(usage["bytes"])] for usage in workflows])

@@ -13,17 +13,16 @@ EXIT_UNHEALTHY = 1
 
 @click.command("doctor", epilog="Example:  coterie doctor --json | jq '.checks[] | select(.level != \"ok\")'")
 @daemon_options
-@click.option(
-    "--data-dir", type=click.Path(path_type=Path, readable=False), metavar="DIR", help="Key, clock, blobs and logs."
-)
+@click.option("--data-dir", type=click.Path(path_type=Path, readable=False), metavar="DIR", help="Data directory.")
 @config_option
 @click.pass_context
 def doctor(
     context: click.Context, /, socket: Path | None, as_json: bool, data_dir: Path | None, config: Path | None
 ) -> None:
-    """Check this machine: settings, data, disk, daemon, tools. Says how to mend what is wrong.
+    """Check this machine's settings, data, disk, daemon and tools.
 
-    Works without a daemon. Exits with 1 where a check fails; warnings do not count.
+    Suggests a fix for each problem. Works without a daemon. Exits with 1 if a check fails; warnings do not affect the
+    exit code.
     """
     from coterie.cli.admin.doctor_checks import examine
 
@@ -33,8 +32,8 @@ def doctor(
     else:
         width = max(len(check.name) for check in checks)
         for check in checks:
-            sign, colour = SIGNS[check.level]
-            show(f"{paint(sign, colour)} {check.name.ljust(width)}  {folded(check.value, width + 4)}")
+            symbol, color = SIGNS[check.level]
+            show(f"{paint(symbol, color)} {check.name.ljust(width)}  {folded(check.value, width + 4)}")
             if check.fix:
                 show(f"  {' ' * width}  {paint('fix:', 'cyan')} {folded(check.fix, width + 9)}")
     context.exit(EXIT_UNHEALTHY if any(check.level == "fail" for check in checks) else 0)

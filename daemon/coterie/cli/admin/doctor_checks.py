@@ -1,6 +1,6 @@
-"""The checks of `coterie doctor`. Each one measures one thing, judges it, and says how to mend it.
+"""The checks of `coterie doctor`. Each measures one thing, rates it, and suggests a fix.
 
-Those of this machine alone are in doctor_machine.py.
+Checks of the data directory, disk, isolation and containers are in doctor_machine.py.
 """
 
 import os
@@ -44,16 +44,17 @@ RESOLV_CONF: Final = Path("/etc/resolv.conf")
 
 
 def examine(socket: Path | None, data_dir: Path | None, config: Path | None) -> list[Check]:
-    """Makes all checks, the daemon's own view of its data directory first."""
+    """Run all checks. The data directory defaults to the one that the running daemon reports."""
     client = find_client(socket)
-    status, used, daemon = _daemon(client)
-    checked, settings = _settings(config)
-    configured = default_data_dir() if settings is None else settings.data_dir
-    where = data_dir or used or configured
+    status, daemon_dir, daemon = _daemon(client)
+    settings_check, settings = _settings(config)
+    configured_dir = default_data_dir() if settings is None else settings.data_dir
+    directory = data_dir or daemon_dir or configured_dir
     return [
-        checked,
-        *data_checks(where, running=status is not None),
-        *_socket(client, running=status is not None or daemon.level == "fail"),  # it may run, and refuse to answer
+        settings_check,
+        *data_checks(directory, running=status is not None),
+        # It may be running but failing requests.
+        *_socket(client, running=status is not None or daemon.level == "fail"),
         daemon,
         *([] if status is None else _told_by(client)),
         _open_files(),
@@ -66,11 +67,11 @@ def examine(socket: Path | None, data_dir: Path | None, config: Path | None) -> 
 
 
 def _told_by(client: Client) -> Iterator[Check]:
-    """Asks a daemon about itself and its coterie; one of an earlier version tells nothing."""
+    """Yield the daemon's checks of itself and its coterie. Older daemons have none."""
     try:
-        yield from (Check(**each) for each in client.checks()["checks"])
-    except Refused as refused:
-        if refused.problem.get("status") != HTTP_NOT_FOUND:
+        yield from (Check(**fields) for fields in client.checks()["checks"])
+    except Refused as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
 
 
@@ -87,32 +88,41 @@ def _settings(config: Path | None) -> tuple[Check, Settings | None]:
     try:
         settings = load_settings(config)
     except UserError as error:
-        return Check("settings", "fail", error.message.replace("\n", "; "), error.hint or "mend the file"), None
+        return Check(
+            "settings",
+            "fail",
+            error.message.replace("\n", "fix the settings file"),
+            error.hint or "fix the settings file",
+        ), None
     return Check("settings", "ok", str(config) if config else "valid"), settings
 
 
 def _socket(client: Client, running: bool) -> Iterator[Check]:
     if not os.access(client.path, os.W_OK):
-        return  # the next check says what that means
+        return  # The daemon check reports this.
     if not running:
-        yield Check("socket", "warn", f"{client.path} is left over", "`coterie up` replaces it")
+        yield Check("socket", "warn", f"{client.path} is stale", "`coterie up` replaces it")
         return
-    yield private_check("socket", client.path, 0o660)  # `socket_group` opens it to a group
+    yield private_check("socket", client.path, 0o660)  # `socket_group` grants group access
 
 
 def _daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
-    """Its status, and the data directory that it uses, as far as it tells."""
+    """Return the daemon's status and data directory, if available, and the resulting check."""
     try:
         status = client.status()
     except DaemonNotRunning as error:
         return None, None, Check("daemon", "warn", error.message, error.hint)
     except UserError as error:
-        told = error.problem.get("data_dir") if isinstance(error, Refused) else None
-        return None, Path(told) if told else None, Check("daemon", "fail", error.message, error.hint)
-    own, runs, used = version("coterie"), status["version"], Path(status["data_dir"])
-    if runs != own:
-        return status, used, Check("daemon", "warn", f"version {runs}, this is {own}", "restart the daemon")
-    return status, used, Check("daemon", "ok", f"process {status['pid']}, version {own}")
+        reported_dir = error.problem.get("data_dir") if isinstance(error, Refused) else None
+        return None, Path(reported_dir) if reported_dir else None, Check("daemon", "fail", error.message, error.hint)
+    cli_version, daemon_version, data_dir = version("coterie"), status["version"], Path(status["data_dir"])
+    if daemon_version != cli_version:
+        return (
+            status,
+            data_dir,
+            Check("daemon", "warn", f"version {daemon_version}, but the CLI is {cli_version}", "restart the daemon"),
+        )
+    return status, data_dir, Check("daemon", "ok", f"process {status['pid']}, version {cli_version}")
 
 
 def _open_files() -> Check:
@@ -126,18 +136,18 @@ def _open_files() -> Check:
 def _tools() -> Iterator[Check]:
     for tool, fix in (
         ("sh", "install a POSIX shell"),
-        ("bash", "apt install bash: it is the default shell of steps"),
-        ("python3", "apt install python3: for steps with `shell: python`"),
-        ("git", "apt install git: it tells what belongs to a source tree"),
+        ("bash", "apt install bash (the default shell for steps)"),
+        ("python3", "apt install python3 (needed for `shell: python`)"),
+        ("git", "apt install git (needed to list the files of a source tree)"),
     ):
-        found = shutil.which(tool)
-        level: Literal["ok", "warn", "fail"] = "ok" if found else ("fail" if tool in ("sh", "bash") else "warn")
-        yield Check(tool, level, found or "not found", "" if found else fix)
+        path = shutil.which(tool)
+        level: Literal["ok", "warn", "fail"] = "ok" if path else ("fail" if tool in ("sh", "bash") else "warn")
+        yield Check(tool, level, path or "not found", "" if path else fix)
 
 
 def _libp2p() -> Check:
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-c", LIBP2P_LOADS],
             capture_output=True,
             text=True,
@@ -145,45 +155,54 @@ def _libp2p() -> Check:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return Check("libp2p", "fail", f"does not load within {IMPORT_TIMEOUT_S:g} s", "see what slows this machine")
-    if done.returncode:
-        last = (done.stderr.strip().splitlines() or ["it ended without a word"])[-1]
-        return Check("libp2p", "fail", last, "reinstall: pip install --force-reinstall coterie")
+        return Check(
+            "libp2p", "fail", f"import timed out after {IMPORT_TIMEOUT_S:g} s", "check the load on this machine"
+        )
+    if process.returncode:
+        last_line = (process.stderr.strip().splitlines() or ["the import failed with no output"])[-1]
+        return Check("libp2p", "fail", last_line, "reinstall: pip install --force-reinstall coterie")
     return Check("libp2p", "ok", f"{version('libp2p')}, Python {sys.version.split()[0]}")
 
 
 def network_key_check(settings: Settings) -> Iterator[Check]:
-    """Checks the key of a private network, where this peer is in one."""
+    """Check the private network key, if one is configured."""
     if (file := settings.network_key_file()) is None:
         return
     try:
         read_network_key(file)
     except UserError as error:
-        yield Check("network key", "fail", error.message, error.hint or "copy the file of another member")
+        yield Check("network key", "fail", error.message, error.hint or "copy the key file from another member")
     else:
         yield private_check("network key", file, 0o600)
 
 
 def name_server_check(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[Check]:
-    """Checks that there is a name server: without one the machine is most likely offline."""
+    """Check that a name server is configured. A machine without one is probably offline."""
     if settings.dns_server is not None:
         return
     try:
-        named = any(line.split()[:1] == ["nameserver"] for line in file.read_text(errors="replace").splitlines())
+        has_name_server = any(
+            line.split()[:1] == ["nameserver"] for line in file.read_text(errors="replace").splitlines()
+        )
     except OSError:
-        named = False
-    if not named:
-        fix = "connect this machine to a network, or set dns_server; its own jobs run meanwhile"
-        yield Check("name server", "warn", f"{file} names none: members are found by addresses alone", fix)
+        has_name_server = False
+    if not has_name_server:
+        fix = "connect this machine to a network, or set dns_server; local jobs are not affected"
+        yield Check("name server", "warn", f"none in {file}: members can be reached only by IP address", fix)
 
 
 def policy_check(policy: PolicyKeys, members: Sequence[MemberDocument]) -> Iterator[Check]:
-    """Tells which keys are set, and of which submitters no job is served. Without `members` nobody knows the latter."""
+    """Report the configured policy keys, and warn about `submitters` that do not match exactly one member.
+
+    Submitters are not checked if `members` is empty.
+    """
     keys = policy.model_dump()
-    called = [name for member in members for name in (member["name"], member["peer"])]
-    lost = [name for name in policy.submitters or () if called and called.count(name) != 1]
-    if lost:
-        told = [f"{'several members are' if name in called else 'no member is'} called {name}" for name in lost]
-        yield Check("policy", "warn", "; ".join(told), "in `submitters`, write peer ids: coterie peer list --json")
+    identifiers = [name for member in members for name in (member["name"], member["peer"])]
+    unresolved = [name for name in policy.submitters or () if identifiers and identifiers.count(name) != 1]
+    if unresolved:
+        problems = [
+            f"{'several members are' if name in identifiers else 'no member is'} named {name}" for name in unresolved
+        ]
+        yield Check("policy", "warn", "; ".join(problems), "use peer IDs in `submitters`: coterie peer list --json")
     elif keys:
-        yield Check("policy", "ok", f"the owner set {', '.join(keys)}")
+        yield Check("policy", "ok", f"configured: {', '.join(keys)}")

@@ -25,7 +25,7 @@ ENTER = "coterie init, or coterie join TOKEN"
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A finding: the thing that was looked at, the measured value, and for all but `ok` a remedy."""
+    """The result of a check: its name, level, measured value and, unless the level is `ok`, a fix."""
 
     name: str
     level: Literal["ok", "warn", "fail"]
@@ -33,122 +33,122 @@ class Check:
     fix: str = ""
 
     def as_document(self) -> Document:
-        """The finding as it stands in coterie.doctor/1."""
+        """Return the check in the coterie.doctor/1 format."""
         return asdict(self)
 
 
-def data_checks(where: Path, running: bool) -> Iterator[Check]:
-    """Checks the directory's owner, its contents, and its disk; `running` tells of a daemon that has it."""
-    if can_be_written(where):
-        if where.is_dir():
-            yield from _data(where)
+def data_checks(data_dir: Path, running: bool) -> Iterator[Check]:
+    """Check the data directory's owner, contents and disk. `running` means that a daemon is using it."""
+    if can_be_written(data_dir):
+        if data_dir.is_dir():
+            yield from _data(data_dir)
         else:
-            yield Check("data directory", "warn", f"{where} does not exist", ENTER)
-        yield from _disk(where)
-    elif running:  # that this user may speak to, and no more
-        yield Check("data directory", "ok", f"{where}, which is closed to this user")
+            yield Check("data directory", "warn", f"{data_dir} does not exist", ENTER)
+        yield from _disk(data_dir)
+    elif running:  # This user may use the daemon but not its files.
+        yield Check("data directory", "ok", f"{data_dir} (not accessible to this user)")
     else:
-        other = "set XDG_STATE_HOME or --data-dir to a folder that can"
-        fix = f"{other}, or: chown -R {os.geteuid()} {where}" if os.path.isdir(where) else other
-        yield Check("data directory", "fail", f"{where} can't be written by this user", fix)
+        suggestion = "set XDG_STATE_HOME or --data-dir to a writable directory"
+        fix = f"{suggestion}, or: chown -R {os.geteuid()} {data_dir}" if os.path.isdir(data_dir) else suggestion
+        yield Check("data directory", "fail", f"{data_dir} is not writable by this user", fix)
 
 
-def _data(where: Path) -> Iterator[Check]:
-    yield private_check("data directory", where, 0o700)
-    if (where / KEY_FILE).exists():
-        yield private_check("key", where / KEY_FILE, 0o600)
+def _data(data_dir: Path) -> Iterator[Check]:
+    yield private_check("data directory", data_dir, 0o700)
+    if (data_dir / KEY_FILE).exists():
+        yield private_check("key", data_dir / KEY_FILE, 0o600)
     else:
         yield Check("key", "warn", "none yet", ENTER)
-    if (where / REMOVAL_FILE).exists():
-        yield Check("coterie", "warn", "belongs to none any more", "to come back: coterie join TOKEN")
-    elif (where / FOUNDING_FILE).exists():
-        yield Check("coterie", "ok", "belongs to one")
+    if (data_dir / REMOVAL_FILE).exists():
+        yield Check("coterie", "warn", "no longer a member", "to rejoin: coterie join TOKEN")
+    elif (data_dir / FOUNDING_FILE).exists():
+        yield Check("coterie", "ok", "member")
     else:
-        yield Check("coterie", "warn", "belongs to none", ENTER)
-    store = where / STORE_FILE
-    size = f"{store.stat().st_size / 1024**2:.1f} MiB" if store.exists() else "none before the first start"
+        yield Check("coterie", "warn", "not a member", ENTER)
+    store = data_dir / STORE_FILE
+    size = f"{store.stat().st_size / 1024**2:.1f} MiB" if store.exists() else "created on first start"
     yield Check("store", "ok", size)
 
 
-def private_check(name: str, path: Path, widest: int) -> Check:
-    """A file that no more people may use than those of the mode `widest`."""
+def private_check(name: str, path: Path, max_mode: int) -> Check:
+    """Check that the file grants no permissions beyond `max_mode`."""
     mode = stat.S_IMODE(path.stat().st_mode)
-    if mode & ~widest:
-        return Check(name, "fail", f"{path} has mode {mode:04o}", f"chmod {widest:o} {path}")
+    if mode & ~max_mode:
+        return Check(name, "fail", f"{path} has mode {mode:04o}", f"chmod {max_mode:o} {path}")
     return Check(name, "ok", f"{path} (mode {mode:04o})")
 
 
-def _disk(where: Path) -> Iterator[Check]:
-    place = next(folder for folder in (where, *where.parents) if folder.is_dir())
-    free = shutil.disk_usage(place).free
+def _disk(data_dir: Path) -> Iterator[Check]:
+    existing_dir = next(directory for directory in (data_dir, *data_dir.parents) if directory.is_dir())
+    free = shutil.disk_usage(existing_dir).free
     level: Literal["ok", "warn", "fail"] = "ok"
     if free < FREE_WARN_BYTES:
         level = "fail" if free < FREE_FAIL_BYTES else "warn"
     yield Check("disk free", level, f"{free / 1024**3:.1f} GiB", "" if level == "ok" else "coterie disk free 5GiB")
     try:
-        latency_ms = _fsync_ms(place)
+        latency_ms = _fsync_ms(existing_dir)
     except OSError as error:
-        yield Check("fsync", "fail", f"{place}: {error.strerror}", "choose a writable place with --data-dir")
+        yield Check("fsync", "fail", f"{existing_dir}: {error.strerror}", "choose a writable directory with --data-dir")
         return
     slow = latency_ms > FSYNC_WARN_MS
-    fix = "every result waits that long: put the data directory on a faster disk" if slow else ""
+    fix = "every job result waits for an fsync: move the data directory to a faster disk" if slow else ""
     yield Check("fsync", "warn" if slow else "ok", f"{latency_ms:.2f} ms (median of {FSYNCS})", fix)
 
 
-def _fsync_ms(folder: Path) -> float:
-    taken: list[float] = []
-    with tempfile.TemporaryFile(dir=folder) as file:
+def _fsync_ms(directory: Path) -> float:
+    durations: list[float] = []
+    with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(FSYNCS):
             file.write(b"x" * 4096)
             file.flush()
-            begin = time.perf_counter()
+            start = time.perf_counter()
             os.fsync(file.fileno())
-            taken.append(time.perf_counter() - begin)
-    return sorted(taken)[FSYNCS // 2] * 1000
+            durations.append(time.perf_counter() - start)
+    return sorted(durations)[FSYNCS // 2] * 1000
 
 
 def isolation_check(settings: Settings) -> Check:
-    """The level that jobs would get from a daemon, tried out."""
+    """Probe the isolation level that a daemon would give its jobs."""
     from coterie.app.runner_settings import isolation_here, isolation_view
-    from coterie.monitoring.health_checks import isolation_check as judged
+    from coterie.monitoring.health_checks import isolation_check as rate_isolation
 
     try:
-        return Check(**asdict(judged(isolation_view(isolation_here(settings), settings.slots))))
+        return Check(**asdict(rate_isolation(isolation_view(isolation_here(settings), settings.slots))))
     except UserError as error:
         return Check("isolation", "fail", error.message, error.hint)
 
 
 def toolchains_check() -> Check:
-    """The version managers below this user's home, whose tools jobs have."""
+    """List the version managers in this user's home directory whose tools are available to jobs."""
     from coterie.app.runner_settings import toolchains_here
 
-    told = ", ".join(toolchains_here()) or "none below the home; jobs have the programs of the search path"
-    return Check("toolchains", "ok", told)
+    summary = ", ".join(toolchains_here()) or "none in the home directory; jobs use the programs on PATH"
+    return Check("toolchains", "ok", summary)
 
 
 def containers_check(settings: Settings) -> Check:
-    """The engine that runs them here; without one all other jobs run as well."""
+    """Check the container engine. Only jobs that use containers need one."""
     from coterie.app.runner_settings import containers_here
 
     if settings.container_engine == "none":
-        return Check("containers", "ok", "none, as container_engine says")
+        return Check("containers", "ok", "disabled by container_engine")
     try:
         return Check("containers", "ok", containers_here(settings))
     except UserError as error:
-        return Check("containers", "warn", error.message, f"for jobs that need containers {error.hint}")
+        return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
 
 
 def runners_check(settings: Settings) -> Iterator[Check]:
-    """Looks for the programs that runners of GitHub and others need."""
+    """Check for the self-hosted runner programs of GitHub and other forges."""
     from coterie.app.runner_settings import runner_programs_here
 
-    folder = settings.github.runner_dir
-    if folder is None:
+    directory = settings.github.runner_dir
+    if directory is None:
         return
     programs = runner_programs_here(settings)
-    fix = "" if programs else "unpack actions/runner there: github.com/actions/runner/releases"
-    told = f"{folder} has that of {', '.join(programs)}" if programs else f"{folder} has none"
-    if (folder / ".credentials").exists():
-        told += ", and is a runner itself: jobs here can read its credentials"
-        fix = "./config.sh remove, or unpack the program somewhere else"
-    yield Check("runner program", "warn" if fix else "ok", told, fix)
+    fix = "" if programs else "extract actions/runner into that directory: github.com/actions/runner/releases"
+    summary = f"{directory} has runners for {', '.join(programs)}" if programs else f"{directory} has none"
+    if (directory / ".credentials").exists():
+        summary += ", and is itself a registered runner: jobs can read its credentials"
+        fix = "run ./config.sh remove, or extract the program into another directory"
+    yield Check("runner program", "warn" if fix else "ok", summary, fix)

@@ -1,4 +1,4 @@
-"""`coterie notify`: who hears when workflows fail."""
+"""`coterie notify`: list and test notification targets."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from coterie.formats.documents import AnswerDocument, PingDocument, TargetDocument
 
 EXIT_NOT_SENT = 1
-NOBODY = "nobody is told when workflows fail: see `coterie config notify`"
+NOBODY = "no notification targets are configured; see `coterie config notify`"
 
 
 @click.group("notify", cls=CommandGroup, invoke_without_command=True)
 @daemon_options
 @click.pass_context
 def notify(context: click.Context, /, socket: Path | None, as_json: bool) -> None:
-    """Show who hears when workflows fail, and send a test message.
+    """List and test the targets of failure notifications.
 
-    The setting `notify` names them. Without a command this is `list`.
+    Targets are configured in the `notify` setting. The default command is `list`.
     """
     if context.invoked_subcommand is None:
         context.invoke(list_, socket=socket, as_json=as_json)
@@ -34,9 +34,9 @@ def notify(context: click.Context, /, socket: Path | None, as_json: bool) -> Non
 @notify.command("list", epilog="Example:  coterie notify list --json | jq '.targets[].problem'")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
-    """List where messages go, who sends them, and what is in the way.
+    """List notification targets with their senders and errors.
 
-    Of several machines with the same target one sends the messages.
+    If several machines have the same target, only one of them sends to it.
     """
     client = client_of(socket)
     document = client.notifications()
@@ -52,53 +52,57 @@ def list_(socket: Path | None, as_json: bool) -> None:
         print()
     if document["pings"]:
         _print_pings(document["pings"])
-    for hint in dict.fromkeys(each["hint"] for each in (*document["targets"], *document["pings"]) if each["hint"]):
+    for hint in dict.fromkeys(
+        target["hint"] for target in (*document["targets"], *document["pings"]) if target["hint"]
+    ):
         say(f"{paint('hint:', 'cyan')} {hint}")
 
 
 def _print_targets(targets: "Sequence[TargetDocument]", names: "Mapping[str, str]") -> None:
     rows = [
         [
-            each["target"],
-            "this machine" if each["is_here"] else names.get(each["member"], short_peer(each["member"])) or "nobody",
-            _when(each["told_at"]),
-            each["problem"],
+            target["target"],
+            "this machine"
+            if target["is_here"]
+            else names.get(target["member"], short_peer(target["member"])) or "none",
+            _when(target["told_at"]),
+            target["problem"],
         ]
-        for each in targets
+        for target in targets
     ]
-    print_table(["target", "told by", "last message", "problem"], rows)
+    print_table(["target", "sent by", "last message", "problem"], rows)
 
 
 def _print_pings(pings: "Sequence[PingDocument]") -> None:
-    rows = [[each["about"], each["target"], _when(each["pinged_at"]), each["problem"]] for each in pings]
-    print_table(["pings about", "to", "last from here", "problem"], rows)
+    rows = [[ping["about"], ping["target"], _when(ping["pinged_at"]), ping["problem"]] for ping in pings]
+    print_table(["ping for", "target", "last sent", "problem"], rows)
 
 
 def _when(time: str | None) -> str:
     return age(time) if time else "never"
 
 
-@notify.command("test", epilog="Example:  coterie notify test && echo everybody can be reached")
+@notify.command("test", epilog="Example:  coterie notify test && echo all targets are reachable")
 @daemon_options
 def test(socket: Path | None, as_json: bool) -> int:
-    """Send a message to each target of this machine, and show what it answers.
+    """Send a test message to each of this machine's targets and show the responses.
 
-    Exits with 1 if a message did not arrive.
+    Exits with 1 if any message was not delivered.
     """
     document = client_of(socket).test_notifications()
-    failed = [each for each in document["answers"] if each["problem"]]
+    failed = [result for result in document["answers"] if result["problem"]]
     if as_json:
         print_json(document)
     elif not document["answers"]:
         say(NOBODY)
     else:
-        for each in document["answers"]:
-            _print_answer(each, max(len(one["target"]) for one in document["answers"]))
+        for result in document["answers"]:
+            _print_answer(result, max(len(other["target"]) for other in document["answers"]))
     return EXIT_NOT_SENT if failed else 0
 
 
-def _print_answer(told: "AnswerDocument", width: int) -> None:
-    sign = paint("✗", "red") if told["problem"] else paint("✓", "green")
-    show(f"{sign} {told['target'].ljust(width)}  {folded(told['problem'] or told['answer'], width + 4)}")
-    if told["hint"]:
-        show(f"  {' ' * width}  {paint('fix:', 'cyan')} {folded(told['hint'], width + 9)}")
+def _print_answer(result: "AnswerDocument", width: int) -> None:
+    symbol = paint("✗", "red") if result["problem"] else paint("✓", "green")
+    show(f"{symbol} {result['target'].ljust(width)}  {folded(result['problem'] or result['answer'], width + 4)}")
+    if result["hint"]:
+        show(f"  {' ' * width}  {paint('fix:', 'cyan')} {folded(result['hint'], width + 9)}")

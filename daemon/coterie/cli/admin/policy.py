@@ -1,4 +1,4 @@
-"""`coterie policy`: what this machine serves, and whom it served."""
+"""`coterie policy`: check jobs against this machine's policy and show the audit log."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -18,12 +18,11 @@ UNITS: Final = {"m": "minutes", "h": "hours", "d": "days"}
 
 
 class PastTime(click.ParamType[str, str]):
-    """A time ago such as 30m, 2h or 7d, or a date, as RFC 3339 in UTC."""
+    """A relative time such as 30m, 2h or 7d, or a date, converted to RFC 3339 in UTC."""
 
     name = "time"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Reads the text; fails with a usage error."""
         ago = re.fullmatch(r"(\d{1,6})([mhd])", value)
         try:
             if ago:
@@ -31,66 +30,71 @@ class PastTime(click.ParamType[str, str]):
             else:
                 at = datetime.fromisoformat(value).astimezone(UTC)
         except (ValueError, OverflowError):
-            self.fail(f"{value!r} is no time; write it like 30m, 2h, 7d, 2026-11-21 or 2026-11-21T14:30", param, ctx)
+            self.fail(
+                f"invalid time {value!r}; expected a value like 30m, 2h, 7d, 2026-11-21 or 2026-11-21T14:30", param, ctx
+            )
         return f"{at:%Y-%m-%dT%H:%M:%S}.{at.microsecond // 1000:03}Z"
 
 
 @click.group("policy", cls=CommandGroup)
 def policy() -> None:
-    """Check which jobs this machine allows, and show whose jobs it ran.
+    """Check jobs against this machine's policy, and show the audit log.
 
-    The setting `policy` says what it serves: see `coterie config policy`.
+    The `policy` setting controls which jobs this machine accepts; see `coterie config policy`.
     """
 
 
 @policy.command("check", epilog="Example:  coterie policy check ci.yml --ref main --submitter laptop")
 @json_option
 @click.argument("file", type=WorkflowPath())
-@click.option("--event", help="The event that the run is for  [default: push, else workflow_dispatch, else the first]")
-@click.option("--repository", metavar="REPO", help="As in github.com/acme/app  [default: that around FILE]")
-@click.option("--ref", help="A branch, or refs/tags/TAG  [default: what is checked out]")
-@click.option("--submitter", metavar="NAME", help="The member that submits it, or its peer id  [default: this machine]")
+@click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
+@click.option("--repository", metavar="REPO", help="Such as github.com/acme/app  [default: FILE's repository]")
+@click.option("--ref", help="Branch name or refs/tags/TAG  [default: the checked-out ref]")
+@click.option("--submitter", metavar="NAME", help="Name or peer ID of the submitter  [default: this machine]")
 @config_option
 @click.pass_context
-def check(context: click.Context, /, as_json: bool, config: Path | None, **given: Any) -> None:
-    """Say which jobs of FILE this machine's policy allows, and why not the others.
+def check(context: click.Context, /, as_json: bool, config: Path | None, **options: Any) -> None:
+    """Show which jobs in FILE this machine's policy allows or denies, and why.
 
-    Exits with 1 where one is refused. Needs no daemon: it judges by the settings. Whether a machine has the labels of a
-    job, `coterie workflow explain` says once there is a run.
+    Exits with 1 if any job is denied. Reads the settings and does not need a daemon. To see whether any machine has a
+    job's labels, use `coterie workflow explain` on a run.
     """
     from coterie.cli.admin.policy_check import judge_file
     from coterie.settings.settings import load_settings
 
-    judged = judge_file(load_settings(config), **given)
-    jobs = judged.jobs
+    result = judge_file(load_settings(config), **options)
+    jobs = result.jobs
     if as_json:
-        listed = [{"id": job, "allowed": not why, "why": why} for job, why in jobs.items()]
-        print_json({"schema": "coterie.policy-check/1", "jobs": listed, "registers": judged.registers})
+        job_documents = [{"id": job, "allowed": not reason, "why": reason} for job, reason in jobs.items()]
+        print_json({"schema": "coterie.policy-check/1", "jobs": job_documents, "registers": result.registers})
     else:
-        for job, why in jobs.items():
-            sign = paint("✗", "red") if why else paint("✓", "green")
-            show(f"{sign} {job}: {why or 'allowed'}")
-        if judged.registers is not None:
-            told = "registered here" if judged.registers else "left alone: `allow` does not name it"
-            show(f"where the daemon finds it at {judged.place}, it is {told}")
+        for job, reason in jobs.items():
+            symbol = paint("✗", "red") if reason else paint("✓", "green")
+            show(f"{symbol} {job}: {reason or 'allowed'}")
+        if result.registers is not None:
+            outcome = "registered" if result.registers else "ignored, because `allow` does not list it"
+            show(f"if the daemon discovers this workflow at {result.place}, it will be {outcome}")
     context.exit(EXIT_REFUSED if any(jobs.values()) else 0)
 
 
 @policy.command("log", epilog="Example:  coterie policy log --since 7d")
 @daemon_options
-@click.option("--since", type=PastTime(), metavar="TIME", help="Like 2h, 7d or 2026-11-21.")
+@click.option(
+    "--since", type=PastTime(), metavar="TIME", help="Show jobs since this time, such as 2h, 7d or 2026-11-21."
+)
 def log(socket: Path | None, as_json: bool, since: str | None) -> None:
-    """Show whose jobs ran on this machine, from which repository, and which secrets they could read.
+    """Show the jobs that ran on this machine, with their submitters, repositories and secrets.
 
-    The newest come first. Some 10,000 jobs are kept; what ran before a daemon kept them is not known.
+    The newest job is listed first. About 10,000 jobs are retained. Jobs that ran before the audit log existed are not
+    included.
     """
     client = client_of(socket)
     document = client.served_jobs(since or "")
     if as_json:
         print_json(document)
         return
-    names, told = text_alone(peer_names(client.members())), text_alone(document)
-    if told["jobs"]:
+    names, audit_log = text_alone(peer_names(client.members())), text_alone(document)
+    if audit_log["jobs"]:
         rows = [
             [
                 _local_time(job["at"]),
@@ -100,13 +104,13 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
                 short_run(job["run"]),
                 ", ".join(job["secrets"]),
             ]
-            for job in told["jobs"]
+            for job in audit_log["jobs"]
         ]
-        print_table(["began", "submitter", "repository", "job", "run", "secrets"], rows)
+        print_table(["started", "submitter", "repository", "job", "run", "secrets"], rows)
     else:
-        say("no job ran here")
-    if (since or "") < told["kept_since"]:
-        say(f"jobs are noted since {_local_time(told['kept_since'])}; what ran before is not known")
+        say("no jobs have run on this machine")
+    if (since or "") < audit_log["kept_since"]:
+        say(f"the audit log starts at {_local_time(audit_log['kept_since'])}; earlier jobs are not recorded")
 
 
 def _local_time(timestamp: str) -> str:

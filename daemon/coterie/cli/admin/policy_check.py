@@ -1,4 +1,4 @@
-"""Judges a workflow file by this machine's policy, for `coterie policy check`."""
+"""Evaluate a workflow file against this machine's policy, for `coterie policy check`."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,10 +22,10 @@ from coterie_protocols.workflow.task_specs import run_facts
 
 @dataclass(frozen=True, slots=True)
 class JudgedFile:
-    """The verdict on a file: its jobs, each with the reason why it is refused, or none.
+    """The result for one file. `jobs` maps each job to the reason it is denied, which is empty if it is allowed.
 
-    `registers` tells whether the daemon registers the file when it finds it at its host; None for one that is not
-    tagged for it, or has no host. `place` is where it is found.
+    `registers` is whether the daemon would register the file on discovering it at `location` on its forge. It is None
+    if the file is not tagged for Coterie or has no forge.
     """
 
     jobs: dict[str, str]
@@ -36,23 +36,25 @@ class JudgedFile:
 def judge_file(
     settings: Settings, file: Path, event: str | None, repository: str | None, ref: str | None, submitter: str | None
 ) -> JudgedFile:
-    """Judges a file as it lies here. Raises UserError."""
+    """Evaluate the file in the working tree. Raise UserError if it is not a valid GitHub Actions workflow."""
     if is_engine_workflow(file):
-        raise UserError(f"{file} is no GitHub Actions file", "a policy is for jobs that members submit")
+        raise UserError(f"{file} is not a GitHub Actions workflow", "policies apply only to jobs that members submit")
     policy, git = settings.policy.policy(), _facts(file, repository, ref)
     workflow = read_workflow(file, event, {}, False, git)
     files = {**workflows_beside(source_root(file), workflow.text), workflow.plan.file: workflow.text}
-    told = run_facts(Submission(workflow.plan, workflow.event, {}, {}, git, files), "job")
-    facts = TaskFacts((_submitter(submitter, settings),), workflow.event, frozenset(), told.repository, told.ref)
+    run_info = run_facts(Submission(workflow.plan, workflow.event, {}, {}, git, files), "job")
+    facts = TaskFacts(
+        (_submitter(submitter, settings),), workflow.event, frozenset(), run_info.repository, run_info.ref
+    )
     jobs = {
         job.id: refusal(
             policy,
             replace(
                 facts,
                 labels=frozenset(label.lower() for label in job.labels),
-                actions=(told.actions or {}).get(job.job, ()),
+                actions=(run_info.actions or {}).get(job.job, ()),
                 steps=not job.deferred,
-                tags=tags_of(told, job.job),
+                tags=tags_of(run_info, job.job),
             ),
         )
         for job in workflow.plan.jobs
@@ -60,8 +62,8 @@ def judge_file(
     origin, branch = git.get(ORIGIN, ""), git.get("ref", "")
     is_tagged = read_tags_untrusted(workflow.text).route != "github"
     allowed = allows_found(settings.policy.allow, origin, branch, git.get("default_branch", ""))
-    place = f"{origin}@{branch.removeprefix('refs/heads/')}"
-    return JudgedFile(jobs, allowed if is_tagged and origin and branch else None, place)
+    location = f"{origin}@{branch.removeprefix('refs/heads/')}"
+    return JudgedFile(jobs, allowed if is_tagged and origin and branch else None, location)
 
 
 def _facts(file: Path, repository: str | None, ref: str | None) -> Mapping[str, str]:
@@ -74,12 +76,14 @@ def _facts(file: Path, repository: str | None, ref: str | None) -> Mapping[str, 
 
 
 def _submitter(name: str | None, settings: Settings) -> PeerId:
-    """The member by the name or the peer id that the policy has for it, if a daemon tells that both are one."""
+    """Return the submitter's name or peer ID, whichever the policy uses. A running daemon maps one to the other."""
     members = []
-    with suppress(UserError):  # the settings are judged without one
+    with suppress(UserError):  # The check also works without a daemon.
         members = client_of(None).members()["members"]
-    called = {name or settings.name}
-    for each in members:
-        if name in (each["name"], each["peer"]) or (name is None and each["state"] == "self"):
-            called |= {str(each["name"]), str(each["peer"])}
-    return PeerId(next((each for each in settings.policy.submitters or () if each in called), name or settings.name))
+    identifiers = {name or settings.name}
+    for member in members:
+        if name in (member["name"], member["peer"]) or (name is None and member["state"] == "self"):
+            identifiers |= {str(member["name"]), str(member["peer"])}
+    return PeerId(
+        next((member for member in settings.policy.submitters or () if member in identifiers), name or settings.name)
+    )

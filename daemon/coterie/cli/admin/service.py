@@ -19,35 +19,33 @@ if TYPE_CHECKING:
 
 EXIT_NOT_RUNNING = 69
 
-user_option = click.option("--user", is_flag=True, help="A service of your own, not the machine's.")
+user_option = click.option("--user", is_flag=True, help="Use a per-user service instead of the system service.")
 
 
 @click.group("service", cls=CommandGroup)
 def service() -> None:
-    """Install the daemon as a systemd service, or remove it.
+    """Install or remove the daemon's systemd service.
 
-    It belongs to the machine, or with --user to you.
+    This is a system service by default, or a per-user service with --user.
     """
 
 
 @service.command("install", epilog="Example:  sudo coterie service install --join -")
 @json_option
 @user_option
-@click.option(
-    "--join", "token", metavar="TOKEN", help="Join a coterie with this token; - asks for it, or reads it from stdin."
-)
-@click.option("--name", default="home", show_default=True, help="What to call a coterie that is founded.")
-@click.option("--later", is_flag=True, help="Neither found nor join a coterie now; for packages.")
+@click.option("--join", "token", metavar="TOKEN", help="Join a coterie with this token; use - to read it from stdin.")
+@click.option("--name", default="home", show_default=True, help="Name of the coterie, if one is created.")
+@click.option("--later", is_flag=True, help="Do not create or join a coterie yet (for packages).")
 @click.option(
     "--containers/--no-containers",
     default=None,
-    help="Let jobs use podman; the service then runs with fewer restrictions.",
+    help="Allow jobs to use podman. This relaxes the service's restrictions.",
 )
 def install(as_json: bool, user: bool, token: str | None, name: str, later: bool, containers: bool | None) -> None:
-    """Install the daemon as a service, and start it. Says what it does.
+    """Install the daemon as a service and start it.
 
-    Founds a coterie where this machine belongs to none, and --join is not given. Repeat it after an upgrade: it changes
-    what is outdated, and restarts the daemon if anything did.
+    Creates a coterie unless this machine is already a member or --join is set. Run it again after an upgrade: it
+    updates outdated files, and restarts the daemon if anything changed.
     """
     from coterie.admin.install.install import InstallOptions
     from coterie.admin.install.install import install as install_service
@@ -55,18 +53,18 @@ def install(as_json: bool, user: bool, token: str | None, name: str, later: bool
     from coterie.cli.cluster.init import read_token
     from coterie.settings.settings import load_settings
 
-    place = _place(user)
+    paths = _place(user)
     if token == "-":
         token = read_token()
-    done: list[str] = []
-    has_settings = place.settings.exists()
-    founding = install_service(place, InstallOptions(token, name, later, containers), _teller(done, as_json))
-    steps = next_steps(place, founding)
+    actions: list[str] = []
+    has_settings = paths.settings.exists()
+    membership = install_service(paths, InstallOptions(token, name, later, containers), _teller(actions, as_json))
+    steps = next_steps(paths, membership)
     if as_json:
-        print_json({"schema": "coterie.service-change/1", "done": done, "next": [command for command, _ in steps]})
+        print_json({"schema": "coterie.service-change/1", "done": actions, "next": [command for command, _ in steps]})
         return
     if not has_settings:
-        tell_reach(load_settings(place.settings), "the daemon does", place.settings)
+        tell_reach(load_settings(paths.settings), "the daemon does", paths.settings)
     say("next:")
     for command, effect in steps:
         say(f"  {command}\n      {effect}")
@@ -75,17 +73,15 @@ def install(as_json: bool, user: bool, token: str | None, name: str, later: bool
 @service.command("uninstall", epilog="Example:  sudo coterie service uninstall")
 @json_option
 @user_option
-@click.option(
-    "--purge", is_flag=True, help="Remove the key, history, files and settings too. Nothing brings them back."
-)
+@click.option("--purge", is_flag=True, help="Also permanently delete the key, history, files and settings.")
 def uninstall(as_json: bool, user: bool, purge: bool) -> None:
-    """Stop the daemon and remove the service. Data and settings stay."""
+    """Stop the daemon and remove the service, keeping its data and settings."""
     from coterie.admin.install.install import uninstall as uninstall_service
 
-    done: list[str] = []
-    uninstall_service(_place(user), purge, _teller(done, as_json))
+    actions: list[str] = []
+    uninstall_service(_place(user), purge, _teller(actions, as_json))
     if as_json:
-        print_json({"schema": "coterie.service-change/1", "done": done, "next": []})
+        print_json({"schema": "coterie.service-change/1", "done": actions, "next": []})
 
 
 @service.command("status", epilog="Example:  coterie service status --json | jq .state")
@@ -93,7 +89,10 @@ def uninstall(as_json: bool, user: bool, purge: bool) -> None:
 @user_option
 @click.pass_context
 def status(context: click.Context, /, as_json: bool, user: bool) -> None:
-    """Show whether the service is installed and runs. Exits with 69 where it does not run."""
+    """Show whether the service is installed and running.
+
+    Exits with 69 if it is not running.
+    """
     from coterie.admin.install.place import MACHINE, own_place
     from coterie.admin.install.systemd import report_on
 
@@ -106,24 +105,26 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
 
 
 def _place(user: bool) -> "ServicePlace":
-    """The place of the installation; only root installs for the machine, and nobody for another user."""
+    """Return the installation paths. The system service requires root, and a per-user service forbids it."""
     from coterie.admin.install.place import MACHINE, own_place
 
     is_root = os.geteuid() == 0
     if user and is_root:
-        raise UserError("--user is for a service of your own, and root's is that of the machine", "leave out sudo")
+        raise UserError("--user cannot be used as root", "run the command without sudo")
     if not user and not is_root:
         command = shlex.join(["sudo", os.path.abspath(sys.argv[0]), *sys.argv[1:]])
-        raise NotAllowed("the machine's service belongs to root", f"{command}, or for one of your own: add --user")
+        raise NotAllowed(
+            "managing the system service requires root", f"run `{command}`, or add --user for a per-user service"
+        )
     return own_place() if user else MACHINE
 
 
-def _teller(done: list[str], as_json: bool) -> Callable[[str], None]:
-    """Collects what is done, and tells it at once where people read."""
+def _teller(actions: list[str], as_json: bool) -> Callable[[str], None]:
+    """Return a callback that records each completed action, and prints it unless the output is JSON."""
 
-    def tell(step: str) -> None:
-        done.append(step)
+    def report(step: str) -> None:
+        actions.append(step)
         if not as_json:
             say(f"{paint('✓', 'green', sys.stderr)} {step}")
 
-    return tell
+    return report

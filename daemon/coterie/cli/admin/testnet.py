@@ -16,24 +16,25 @@ EXIT_DEAD = 1
 EXIT_INTERRUPTED = 130
 
 peers_option = click.option(
-    "--peers", default=3, show_default=True, type=click.IntRange(1, PEERS_MAX), help="How many."
+    "--peers", default=3, show_default=True, type=click.IntRange(1, PEERS_MAX), help="Number of peers."
 )
 dir_option = click.option(
     "--dir",
     "directory",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Its folder  [default: in your state directory]",
+    help="Testnet directory  [default: in your state directory]",
 )
-slots_option = click.option(
-    "--slots", type=click.IntRange(0, 1024), help="Tasks that each peer runs at a time  [default: 2]"
-)
-lease_option = click.option("--lease", "lease_s", type=float, metavar="SECONDS", help="Lease of a claim  [default: 3]")
+slots_option = click.option("--slots", type=click.IntRange(0, 1024), help="Concurrent tasks per peer  [default: 2]")
+lease_option = click.option("--lease", "lease_s", type=float, metavar="SECONDS", help="Lease duration  [default: 3]")
 
 
 @click.group("testnet", cls=CommandGroup)
 def testnet() -> None:
-    """Run several daemons on this machine, to try things out. They listen on loopback alone."""
+    """Run a test coterie of several daemons on this machine.
+
+    The daemons listen only on the loopback interface.
+    """
 
 
 @testnet.command("up", epilog="Example:  coterie testnet up --peers 3")
@@ -43,13 +44,13 @@ def testnet() -> None:
 @slots_option
 @lease_option
 def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lease_s: float | None) -> None:
-    """Start real daemons, let the first found a coterie and the others join, and wait until all agree."""
+    """Start the daemons, form a coterie, and wait until they are in sync."""
     from coterie.admin.testnet import running, state
 
     started = running.start(directory or state.default_dir(), peers, _overrides(slots, lease_s), say)
     _show(running.describe(started), as_json)
     first = started.peers[0]
-    say(f"use it: export COTERIE_SOCKET={first.socket}")
+    say(f"to use it: export COTERIE_SOCKET={first.socket}")
 
 
 @testnet.command("status", epilog="Example:  coterie testnet status --json | jq -r '.peers[].digest'")
@@ -57,7 +58,10 @@ def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lea
 @dir_option
 @click.pass_context
 def status(context: click.Context, /, as_json: bool, directory: Path | None) -> None:
-    """List the peers of the testnet; exits with 1 where one of them is dead."""
+    """List the testnet's peers.
+
+    Exits with 1 if any of them is dead.
+    """
     from coterie.admin.testnet import running, state
 
     document = running.describe(state.load_state(directory or state.default_dir()))
@@ -69,7 +73,7 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
 @json_option
 @dir_option
 def down(as_json: bool, directory: Path | None) -> None:
-    """Stop all daemons of the testnet and remove what it made."""
+    """Stop the testnet's daemons and delete its files."""
     from coterie.admin.testnet import running, state
 
     stopped, killed = running.stop(directory or state.default_dir())
@@ -81,7 +85,7 @@ def down(as_json: bool, directory: Path | None) -> None:
         return
     say(f"stopped {len(stopped.peers)} peers in {stopped.dir}")
     if killed:
-        say(f"{paint('warning:', 'yellow')} had to be killed: {', '.join(killed)}")
+        say(f"{paint('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
 
 
 @testnet.command("run", epilog="Example:  coterie testnet run ci.yml --peers 3 --json | tail -1 | jq .jobs")
@@ -91,25 +95,27 @@ def down(as_json: bool, directory: Path | None) -> None:
 @dir_option
 @slots_option
 @lease_option
-@click.option("--input", "inputs", multiple=True, metavar="K=V", help="An input of workflow_dispatch; may repeat.")
-@click.option("--event", help="The event that the run is for.")
+@click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow_dispatch input (repeatable).")
+@click.option("--event", help="Triggering event.")
 @click.pass_context
-def run(context: click.Context, /, as_json: bool, file: Path | None, **given: Any) -> None:
-    """Run the workflow FILE on a testnet and follow it to its end; the exit code is its result.
+def run(context: click.Context, /, as_json: bool, file: Path | None, **options: Any) -> None:
+    """Run the workflow FILE on a testnet and wait for it to finish.
 
-    FILE may be a folder, and left out it is .github/workflows: then all run that --event starts, by default a push.
-    Uses the testnet that runs already, else starts one and takes it down afterwards.
+    The exit code reflects the run's result. If FILE is a directory (default: .github/workflows), every workflow in it
+    that --event triggers is run (default: push).
+
+    Uses the running testnet if there is one. Otherwise, starts a temporary one.
     """
     from coterie.admin.testnet import running, state
     from coterie.cli.workflow.file import git_facts, read_workflow
 
-    directory: Path = given["directory"] or state.default_dir()
-    inputs, event, path = given["inputs"], given["event"], workflow_or_folder(file)
+    directory: Path = options["directory"] or state.default_dir()
+    inputs, event, path = options["inputs"], options["event"], workflow_or_folder(file)
     files: list[Path] = []
 
-    def check(each: Path) -> int:
-        read_workflow(each, event, {}, False, git_facts(each.absolute().parent))
-        files.append(each)
+    def check(workflow_file: Path) -> int:
+        read_workflow(workflow_file, event, {}, False, git_facts(workflow_file.absolute().parent))
+        files.append(workflow_file)
         return 0
 
     if path.is_dir():
@@ -119,15 +125,15 @@ def run(context: click.Context, /, as_json: bool, file: Path | None, **given: An
         code = for_each_started(path, event, None, check, as_json)
     else:
         code = check(path)
-    own = bool(files) and not (directory / state.STATE_FILE).exists()
-    if own:
-        running.start(directory, given["peers"], _overrides(given["slots"], given["lease_s"]), say)
+    is_temporary = bool(files) and not (directory / state.STATE_FILE).exists()
+    if is_temporary:
+        running.start(directory, options["peers"], _overrides(options["slots"], options["lease_s"]), say)
     try:
-        for each in files:
+        for workflow_file in files:
             client = running.alive_client(state.load_state(directory))
-            code = max(code, _run(client, each, inputs, event, as_json))
+            code = max(code, _run(client, workflow_file, inputs, event, as_json))
     finally:
-        if own:
+        if is_temporary:
             running.stop(directory)
     context.exit(code)
 
@@ -141,8 +147,8 @@ def _run(client: Any, file: Path, inputs: tuple[str, ...], event: str | None, as
 
 
 def _overrides(slots: int | None, lease_s: float | None) -> dict[str, object]:
-    given = {"slots": slots, "lease_s": lease_s}
-    return {name: value for name, value in given.items() if value is not None}
+    overrides = {"slots": slots, "lease_s": lease_s}
+    return {name: value for name, value in overrides.items() if value is not None}
 
 
 def _show(document: Document, as_json: bool) -> None:
@@ -156,7 +162,7 @@ def _row(peer: Document) -> list[str]:
     if not peer["alive"]:
         state = paint("dead", "red")
     else:
-        state = paint("silent", "yellow") if peer["digest"] is None else paint("alive", "green")
+        state = paint("unresponsive", "yellow") if peer["digest"] is None else paint("alive", "green")
     return [
         peer["name"],
         short_peer(peer["peer"]),

@@ -1,4 +1,4 @@
-"""`coterie up` and `coterie down`: run the daemon, and stop it."""
+"""`coterie up` and `coterie down`: start and stop the daemon."""
 
 import gc
 import os
@@ -12,34 +12,35 @@ from coterie.cli.render.output import print_json, say
 from coterie_protocols.errors import TryLater
 
 END_S_MAX = 20.0
-"""The time for which `coterie down` waits for the end of the daemon."""
+"""How long `coterie down` waits for the daemon to exit."""
 
 
 @click.command("up", epilog="Example:  coterie up --slots 4 --label gpu")
 @data_dir_option
-@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Where to put the control socket.")
+@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Path of the control socket.")
 @config_option
-@click.option("--name", help="What people call this peer.")
-@click.option("--listen", multiple=True, metavar="MULTIADDR", help="Where to listen; may repeat.")
-@click.option("--announce", multiple=True, metavar="MULTIADDR", help="What to tell others instead; may repeat.")
-@click.option("--label", "labels", multiple=True, help="A label of runs-on that this machine serves; may repeat.")
-@click.option("--slots", type=int, help="How many tasks run here at a time.")
+@click.option("--name", help="Name of this peer.")
+@click.option("--listen", multiple=True, metavar="MULTIADDR", help="Address to listen on (repeatable).")
+@click.option("--announce", multiple=True, metavar="MULTIADDR", help="Address to advertise instead (repeatable).")
+@click.option("--label", "labels", multiple=True, help="Offer this runs-on label (repeatable).")
+@click.option("--slots", type=int, help="Maximum number of concurrent tasks.")
 @click.option(
     "--lease",
     "lease_s",
     type=float,
     metavar="SECONDS",
-    help="How long a claim holds without a sign of life from its peer.",
+    help="How long a claim stays valid without a heartbeat from its peer.",
 )
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]))
 @click.option("--log-format", type=click.Choice(["auto", "json", "console"]))
 @click.pass_context
-def up(context: click.Context, /, config: Path | None, **given: object) -> None:
-    """Run the daemon in the foreground, until SIGTERM, Ctrl-C or `coterie down`.
+def up(context: click.Context, /, config: Path | None, **options: object) -> None:
+    """Run the daemon in the foreground.
 
-    Options override the environment (COTERIE_SLOTS=4), which overrides the settings file.
+    Stop it with Ctrl-C, SIGTERM or `coterie down`. Options override environment variables (such as COTERIE_SLOTS=4),
+    which override the settings file.
     """
-    gc.disable()  # two thousand modules leave no garbage, and to look for it takes a tenth of the start
+    gc.disable()  # Importing 2,000 modules creates no garbage, and collecting would take 10% of startup.
     from coterie.app.name_servers import do_without_name_servers
 
     do_without_name_servers()  # before libp2p is imported
@@ -48,18 +49,21 @@ def up(context: click.Context, /, config: Path | None, **given: object) -> None:
 
     gc.freeze()
     gc.enable()
-    given["socket"] = given["socket"] or context.find_root().params.get("socket")
-    overrides = {key: value for key, value in given.items() if value is not None and value != ()}
+    options["socket"] = options["socket"] or context.find_root().params.get("socket")
+    overrides = {key: value for key, value in options.items() if value is not None and value != ()}
     settings = load_settings(config, overrides)
     if config is None and (hidden := hidden_settings()):
-        say(f"warning: {hidden} does not count, if it is there: this user cannot look into its folder")
+        say(f"warning: ignoring {hidden}, if it exists: permission denied on its directory")
     context.exit(run_daemon(settings))
 
 
 @click.command("down", epilog="Example:  coterie down")
 @daemon_options
 def down(socket: Path | None, as_json: bool) -> None:
-    """Stop the daemon cleanly, and wait until it is gone. What it runs is released or finished, by its settings."""
+    """Stop the daemon gracefully.
+
+    Waits for the daemon to exit. Running tasks are released or finished, depending on its settings.
+    """
     document = client_of(socket).stop()
     _wait_for_end(document["pid"])
     if as_json:
@@ -74,10 +78,11 @@ def _wait_for_end(pid: int) -> None:
     except ProcessLookupError:
         return
     try:
-        ended, _, _ = select.select([process], [], [], END_S_MAX)
+        exited, _, _ = select.select([process], [], [], END_S_MAX)
     finally:
         os.close(process)
-    if not ended:
+    if not exited:
         raise TryLater(
-            f"the daemon (process {pid}) still runs after {END_S_MAX:g} s", "see its log; it may be finishing"
+            f"the daemon (process {pid}) is still running after {END_S_MAX:g} s",
+            "check its log; it may be finishing tasks",
         )

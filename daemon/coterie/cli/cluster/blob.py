@@ -1,4 +1,4 @@
-"""`coterie blob`: files by their CIDs, in and out of the coterie."""
+"""`coterie blob`: store and fetch files by CID."""
 
 import os
 import shutil
@@ -26,50 +26,50 @@ SHOWN_EVERY_S: Final = 0.2
 
 @click.group("blob", cls=CommandGroup)
 def blob() -> None:
-    """Get and add files by their CIDs.
+    """Store and fetch files by CID.
 
-    The CIDs are those of IPFS: a node of yours can fetch a blob from this peer, if `blob_readers` names it.
+    The CIDs are IPFS-compatible: an IPFS node listed in `blob_readers` can fetch blobs from this peer.
     """
 
 
 @blob.command(
     "get",
     cls=AdvisedCommand,
-    advice=("CID is all that it takes", "where to put the file is an option: -o FILE"),
+    advice=("expected only a CID", "use -o FILE to set the output file"),
     epilog="Example:  coterie blob get bafybei... -o built.zip",
 )
 @daemon_options
 @click.argument("cid")
-@click.option(
-    "-o", "--output", type=click.Path(path_type=Path, dir_okay=False), help="Where to put it; else it is printed."
-)
-@click.option("--from", "source", metavar="ADDRESS", help="An IPFS node that has it: /ip4/.../tcp/4001/p2p/ID")
+@click.option("-o", "--output", type=click.Path(path_type=Path, dir_okay=False), help="Output file  [default: stdout]")
+@click.option("--from", "source", metavar="ADDRESS", help="IPFS node to fetch from: /ip4/.../tcp/4001/p2p/ID")
 def get(socket: Path | None, as_json: bool, cid: str, output: Path | None, source: str | None) -> None:
-    """Get the file that CID names, whole or not at all.
+    """Fetch the file with the given CID.
 
-    It comes from this machine, from whichever member has it, or from an IPFS node.
+    The file comes from this machine, another member, or an IPFS node. Nothing is written unless the transfer completes.
     """
     if output is None and (as_json or sys.stdout.isatty()):
-        raise UserError("a file cannot be shown in the terminal", "name a place for it with -o FILE, or pipe it")
-    _tell("looking for it ...")
+        raise UserError("cannot print a file to the terminal or as JSON", "use -o FILE, or pipe the output")
+    _tell("searching ...")
     try:
         with client_of(socket).blob(cid, source) as (size, chunks), _file_for(output) as file:
-            got = _save(chunks, size, file)
+            size_bytes = _save(chunks, size, file)
     except StreamEnded:
-        raise StreamEnded("the file broke off before its end", "nothing was written: try again") from None
+        raise StreamEnded("the transfer was interrupted", "nothing was written; try again") from None
     finally:
         _tell("")
     if output is not None and as_json:
-        print_json({"schema": "coterie.blob-file/1", "cid": cid, "size_bytes": got, "file": str(output.resolve())})
+        print_json(
+            {"schema": "coterie.blob-file/1", "cid": cid, "size_bytes": size_bytes, "file": str(output.resolve())}
+        )
     elif output is not None:
-        say(f"{output}: {count(got, 'byte')}")
+        say(f"{output}: {count(size_bytes, 'byte')}")
 
 
 @blob.command("put", epilog="Example:  coterie blob put model.bin")
 @daemon_options
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 def put(socket: Path | None, as_json: bool, file: Path) -> None:
-    """Keep FILE on this machine, and print the CID by which every member can get it."""
+    """Store FILE on this machine and print its CID, which any member can fetch."""
     document = client_of(socket).put_blob(file)
     if as_json:
         print_json(document)
@@ -81,7 +81,7 @@ def put(socket: Path | None, as_json: bool, file: Path) -> None:
 @daemon_options
 @click.argument("cid")
 def remove(socket: Path | None, as_json: bool, cid: str) -> None:
-    """Remove the file CID, which `put` kept on this machine; other machines may still have it."""
+    """Remove a file that was stored with `put`. Other machines may still have a copy."""
     document = client_of(socket).remove_blob(cid)
     if as_json:
         print_json(document)
@@ -91,7 +91,7 @@ def remove(socket: Path | None, as_json: bool, cid: str) -> None:
 
 @contextmanager
 def _file_for(output: Path | None) -> Generator[IO[bytes]]:
-    """A file that becomes `output`, or is printed, once all has gone well."""
+    """Yield a temporary file. On success, rename it to `output`, or copy it to stdout if `output` is None."""
     if output is None:
         with disk_errors(Path(tempfile.gettempdir())), tempfile.TemporaryFile() as file:
             yield file
@@ -102,7 +102,7 @@ def _file_for(output: Path | None) -> Generator[IO[bytes]]:
     try:
         opened = part.open("xb")
     except OSError as error:
-        raise UserError(f"can't write {output}: {error.strerror}", "choose another place with -o") from None
+        raise UserError(f"cannot write {output}: {error.strerror}", "choose another path with -o") from None
     try:
         with disk_errors(output), opened:
             yield opened
@@ -112,17 +112,17 @@ def _file_for(output: Path | None) -> Generator[IO[bytes]]:
 
 
 def _save(chunks: Iterator[bytes], size: int, file: IO[bytes]) -> int:
-    """Writes all chunks, and returns how many bytes they were."""
-    got, shown = 0, monotonic()
+    """Write all chunks and return the number of bytes written."""
+    written, last_shown = 0, monotonic()
     for chunk in chunks:
-        got += file.write(chunk)
-        if monotonic() - shown >= SHOWN_EVERY_S:
-            shown = monotonic()
-            _tell(f"{got / MEGA:,.1f} MB" + (f" of {size / MEGA:,.1f} MB" if size else ""))
-    return got
+        written += file.write(chunk)
+        if monotonic() - last_shown >= SHOWN_EVERY_S:
+            last_shown = monotonic()
+            _tell(f"{written / MEGA:,.1f} MB" + (f" of {size / MEGA:,.1f} MB" if size else ""))
+    return written
 
 
 def _tell(progress: str) -> None:
-    """Shows on a terminal how far it is; what is printed next takes its place."""
+    """Show a progress line on the terminal. The next output overwrites it."""
     if sys.stderr.isatty():
         print(f"\r{progress}\x1b[K\r", end="", file=sys.stderr, flush=True)

@@ -1,4 +1,4 @@
-"""`coterie clock` and `coterie store`: the Merkle clock of this peer, and its events on this disk."""
+"""`coterie clock` and `coterie store`: inspect this peer's Merkle clock and verify its stored events."""
 
 from pathlib import Path
 
@@ -18,10 +18,10 @@ EXIT_DAMAGED = 1
 @click.command("clock", epilog="Example:  coterie clock --json | jq -r .digest")
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
-    """Show the Merkle clock of this peer: heads, frontier, digest, number of events.
+    """Show this peer's Merkle clock: heads, frontier, digest and event count.
 
-    Two peers with equal digests agree on everything. They may differ where one still has older runs, as a machine does
-    in its first week.
+    Two peers with the same digest have identical state. Digests can differ while one peer still has older runs, as is
+    usual in a machine's first week.
     """
     client = client_of(socket)
     document = client.clock()
@@ -45,26 +45,26 @@ def clock(socket: Path | None, as_json: bool) -> None:
 
 
 def history_told(clock: ClockDocument) -> str:
-    """Says how far back the runs in the clock go, and what keeps older ones there."""
-    until, held_up_by = clock.get("forgotten_until"), clock.get("held_up_by")
+    """Describe how far back the run history goes, and what blocks further pruning."""
+    until, blocker = clock.get("forgotten_until"), clock.get("held_up_by")
     if clock.get("is_excerpt"):
         return NEWEST_RUNS
-    told = f"runs since {until[:10]}" if until else "all runs"
-    return f"{told}. No more of them go: {one_line(held_up_by)}" if held_up_by else told
+    extent = f"runs since {until[:10]}" if until else "all runs"
+    return f"{extent}; pruning is blocked: {one_line(blocker)}" if blocker else extent
 
 
 @click.group("store", cls=CommandGroup)
 def store() -> None:
-    """Check the events that this machine stores."""
+    """Verify the events stored on this machine."""
 
 
-@store.command("verify", epilog="Example:  coterie store verify && echo sound")
+@store.command("verify", epilog="Example:  coterie store verify && echo ok")
 @daemon_options
 @click.pass_context
 def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
-    """Check every stored event again, rebuild the derived state from them and compare digests.
+    """Verify every stored event, rebuild the derived state, and compare digests.
 
-    Exits with 1 where something is wrong.
+    Exits with 1 if a problem is found.
     """
     document = client_of(socket).verify()
     problems: list[str] = document["problems"]
@@ -72,9 +72,9 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
         print_json(document)
     elif not problems:
         events = count(document["events"], "event")
-        show(f"{paint('✓', 'green')} {events}, all sound; digest {short_digest(document['rebuilt_digest'])}")
+        show(f"{paint('✓', 'green')} {events}, all valid; digest {short_digest(document['rebuilt_digest'])}")
     else:
         for problem in problems:
             show(f"{paint('✗', 'red')} {problem}")
-        say(f"{paint('hint:', 'cyan')} stop the daemon and restore coterie.db, or rejoin and fetch from the others")
+        say(f"{paint('hint:', 'cyan')} stop the daemon and restore coterie.db, or rejoin and sync from other members")
     context.exit(EXIT_DAMAGED if problems else 0)

@@ -1,4 +1,4 @@
-"""`coterie dashboard`: opens the daemon's page."""
+"""`coterie dashboard`: open the daemon's web dashboard."""
 
 import os
 import sys
@@ -24,56 +24,55 @@ if TYPE_CHECKING:
 
 @click.command("dashboard", epilog="Example:  coterie dashboard")
 @daemon_options
-@click.option("--no-browser", is_flag=True, help="Only print the address.")
+@click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 def dashboard(socket: Path | None, as_json: bool, no_browser: bool) -> None:
-    """Open a page with what runs where, what failed and on which line, and why jobs wait.
+    """Open the web dashboard of runs, failures and queued jobs.
 
-    The daemon serves it to this machine alone. The address that is printed opens it in one browser, within
-    five minutes; after that the page has addresses that can be kept and shared among those who opened it.
+    The dashboard is served only to this machine. The printed sign-in URL works in one browser and expires after five
+    minutes. After signing in, you can bookmark dashboard URLs and share them with other signed-in users.
     """
     client = client_of(socket)
-    opened = opened_by(client)
+    sign_in = opened_by(client)
     if as_json:
-        print_json(opened)
+        print_json(sign_in)
         return
-    show(opened["url"])
-    if tunnel := ssh_tunnel(opened["address"]):
-        say(f"on the machine in front of you, run this first:  {tunnel}")
+    show(sign_in["url"])
+    if tunnel := ssh_tunnel(sign_in["address"]):
+        say(f"run this on your local machine first:  {tunnel}")
     elif not no_browser and has_display():
         import webbrowser
 
         try:
-            with way_to(opened["url"]) as file:
-                if not webbrowser.open(file.as_uri()) or not client.page_entered(opened["url"]):
-                    say("no browser has opened it: do so yourself")
+            with way_to(sign_in["url"]) as file:
+                if not webbrowser.open(file.as_uri()) or not client.page_entered(sign_in["url"]):
+                    say("could not open a browser; open the URL manually")
         except OSError as error:
-            say(f"open it yourself: the way there cannot be written to your home ({error.strerror})")
+            say(f"cannot write a redirect file to your home directory ({error.strerror}); open the URL manually")
 
 
 def opened_by(client: "Client") -> "DashboardDocument":
-    """An address that opens the page. Raises UserError."""
+    """Request a sign-in URL. Raise UserError if the daemon is too old to have a dashboard."""
     from coterie.client.calls.client import Refused
 
     try:
         return client.open_dashboard()
-    except Refused as refused:
-        if refused.problem.get("status") != HTTP_NOT_FOUND:
+    except Refused as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
         raise UserError(
-            "the daemon is of an earlier version, which has no page", "restart it: coterie stop, then coterie start"
+            "the running daemon is too old to have a dashboard", "restart it: coterie stop, then coterie start"
         ) from None
 
 
 def has_display() -> bool:
-    """Can a browser show anything here?"""
     return sys.platform == "darwin" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
 
 
 @contextmanager
 def way_to(url: str) -> Generator[Path]:
-    """A file that leads a browser to an address: everybody on this machine can read the browser's command line.
+    """Yield an HTML file that redirects to `url`, because any local user can read the browser's command line.
 
-    It lies in the home itself, for browsers in a sandbox that see no hidden folders.
+    The file is created directly in the home directory, because sandboxed browsers cannot read hidden directories.
     """
     page = f'<!doctype html><meta http-equiv="refresh" content="0; url={escape(url)}"><title>Coterie</title>'
     with NamedTemporaryFile("w", prefix="coterie-page-", suffix=".html", dir=Path.home()) as file:
@@ -83,11 +82,11 @@ def way_to(url: str) -> Generator[Path]:
 
 
 def ssh_tunnel(address: str) -> str:
-    """The command that makes the page reachable for the machine from which somebody is logged in here by ssh."""
-    connection = os.environ.get("SSH_CONNECTION", "").split()  # client, its port, this machine, its port
+    """Return the ssh command that forwards the dashboard to the SSH client's machine, or "" outside SSH."""
+    connection = os.environ.get("SSH_CONNECTION", "").split()  # client address and port, server address and port
     if len(connection) != 4:
         return ""
-    page = urlsplit(address)
+    url = urlsplit(address)
     user = os.environ.get("USER") or os.environ.get("LOGNAME") or "USER"
     port = "" if connection[3] == "22" else f" -p {connection[3]}"
-    return f"ssh -N -L {page.port}:{page.hostname}:{page.port}{port} {user}@{connection[2]}"
+    return f"ssh -N -L {url.port}:{url.hostname}:{url.port}{port} {user}@{connection[2]}"

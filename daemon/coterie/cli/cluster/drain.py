@@ -1,4 +1,4 @@
-"""`coterie peer drain`: a machine finishes what it runs and takes nothing new, before a reboot or an upgrade."""
+"""`coterie peer drain`: let a machine finish its tasks without accepting new ones, before a reboot or upgrade."""
 
 import time
 from pathlib import Path
@@ -21,21 +21,21 @@ LOOK_S = 1.0
 
 @click.command("drain", epilog="Example:  coterie peer drain && sudo reboot")
 @daemon_options
-@click.option("--no-wait", is_flag=True, help="Do not wait until nothing runs there any more.")
-@click.option("--keep", is_flag=True, help="Take nothing after a restart either, until --end.")
-@click.option("--end", is_flag=True, help="Take work again.")
+@click.option("--no-wait", is_flag=True, help="Do not wait for running tasks to finish.")
+@click.option("--keep", is_flag=True, help="Stay drained after a restart, until --end.")
+@click.option("--end", is_flag=True, help="Stop draining and accept work again.")
 @click.argument("name", default="")
 def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bool, name: str) -> None:
-    """Let this machine, or as an admin the member NAME, finish what it runs and take nothing new.
+    """Stop accepting new work and wait for running tasks to finish.
 
-    Ends when nothing runs there any more. After a restart of the daemon the machine takes work again.
+    Drains this machine, or the member NAME (admins only). The machine accepts work again when its daemon restarts.
     """
     if end and (keep or no_wait):
-        raise UserError("--end stands alone", "coterie peer drain --end")
+        raise UserError("--end cannot be combined with --keep or --no-wait", "coterie peer drain --end")
     client = client_of(socket)
     document = client.drain(name, on=not end, keep=keep)
     if not as_json:
-        say(f"{document['name']} takes {'work again' if end else 'nothing new'}")
+        say(f"{document['name']} is {'accepting work again' if end else 'draining'}")
     if not end and not no_wait:
         document = _await_the_end(client, document, as_json)
     if as_json:
@@ -45,23 +45,23 @@ def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bo
 
 
 def _await_the_end(client: "Client", document: "DrainDocument", as_json: bool) -> "DrainDocument":
-    """Looks until nothing runs there; tells what does whenever that changes."""
-    told = None
+    """Poll until the member has no running tasks, and print the tasks whenever they change."""
+    last_printed = None
     while document["running"]:
-        if document["running"] != told and not as_json:
+        if document["running"] != last_printed and not as_json:
             _tell(document)
-            told = document["running"]
+            last_printed = document["running"]
         time.sleep(LOOK_S)
         document = client.held_by(document["peer"])
         if not document["draining"]:
-            raise UserError(f"{document['name']} takes work again: somebody ended this, or its daemon was restarted")
+            raise UserError(f"{document['name']} is no longer draining: the drain was ended or its daemon restarted")
     return document
 
 
 def _tell(document: "DrainDocument") -> None:
     if not document["running"]:
-        say(f"nothing runs on {document['name']} any more")
+        say(f"{document['name']} has no running tasks")
         return
-    say(f"{document['name']} still runs:")
+    say(f"{document['name']} is still running:")
     for task in document["running"]:
         say(f"  {one_line(task['workflow'])}  {one_line(task['task'])}  {short_run(task['run'])}")

@@ -1,4 +1,4 @@
-"""`coterie environment`: which branches and tags may use a deployment environment, and who has to approve."""
+"""`coterie environment`: protection rules for deployment environments."""
 
 import sys
 from pathlib import Path
@@ -21,17 +21,17 @@ from coterie.formats.documents import EnvironmentDocument
 
 @click.group("environment", cls=CommandGroup)
 def environment() -> None:
-    """Set which branches may use an `environment`, and who approves its jobs.
+    """Manage branch and approval rules for deployment environments.
 
-    The rules hold for runs that are submitted here, by hand or by a push to a watched repository. An environment
-    without rules is open to all of them.
+    The rules apply to runs submitted from this machine, manually or by a push to a watched repository. Any run can use
+    an environment that has no rules.
     """
 
 
 @environment.command(
     "set",
     cls=AdvisedCommand,
-    advice=("an environment takes one name", "a branch is --branch PATTERN, an approver --approver MEMBER"),
+    advice=("expected only one environment name", "use --branch PATTERN or --approver MEMBER for the rules"),
     epilog="""\b
 Example:   coterie environment set production --branch main --tag 'v*'
            coterie environment set production --branch main --approver anna --approver bert
@@ -39,14 +39,14 @@ Example:   coterie environment set production --branch main --tag 'v*'
 )
 @daemon_options
 @repository_option
-@click.option("--branch", "branches", multiple=True, metavar="PATTERN", help="Branches that may use it; may repeat.")
-@click.option("--tag", "tags", multiple=True, metavar="PATTERN", help="Tags that may use it; may repeat.")
+@click.option("--branch", "branches", multiple=True, metavar="PATTERN", help="Allow matching branches (repeatable).")
+@click.option("--tag", "tags", multiple=True, metavar="PATTERN", help="Allow matching tags (repeatable).")
 @click.option(
     "--approver",
     "approvers",
     multiple=True,
     metavar="MEMBER",
-    help="A member, by name or id, that has to approve each job; one of several is enough.",
+    help="Require approval from this member, by name or ID. If repeated, any one of them can approve.",
 )
 @text_argument("name")
 def set_(
@@ -58,10 +58,10 @@ def set_(
     approvers: tuple[str, ...],
     name: str,
 ) -> None:
-    """Set the rules of the environment NAME. They replace its earlier rules.
+    """Set the rules of the environment NAME, replacing any existing rules.
 
-    With --branch or --tag, jobs of all other branches and tags fail, and never see its secrets and variables. PATTERN
-    is as in the filters of GitHub Actions; a pull request is `refs/pull/*/merge`.
+    With --branch or --tag, jobs on any other branch or tag fail and cannot read the environment's secrets and
+    variables. PATTERN uses the GitHub Actions filter syntax; pull requests match `refs/pull/*/merge`.
     """
     client = client_of(socket)
     rules = {"repository": given_repository(repository), "branches": branches, "tags": tags, "approvers": approvers}
@@ -70,21 +70,25 @@ def set_(
         print_json(document)
         return
     members = client.members()
-    here = members["members"][0]["peer"]
-    refs, who = _refs(document), _approvers(document, peer_names(members))
-    of_it = f" of {document['repository']}" if document["repository"] else ""
-    say(f"{paint('✓', 'green', sys.stderr)} the environment {document['name']}{of_it} is open to {refs}")
-    if who:
-        say(f"  its jobs wait for an approval by {who}")
-    if any(each["registered_by"] == here for each in client.registrations()["registrations"]):
-        say("  registered workflows keep their earlier rules; to update them:")
+    local_peer = members["members"][0]["peer"]
+    refs, approver_names = _refs(document), _approvers(document, peer_names(members))
+    scope = f" of {document['repository']}" if document["repository"] else ""
+    say(f"{paint('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
+    if approver_names:
+        say(f"  its jobs require approval from {approver_names}")
+    if any(registration["registered_by"] == local_peer for registration in client.registrations()["registrations"]):
+        say("  registered workflows still use the previous rules; to update them:")
         say("  coterie repository watch DIRECTORY, or coterie workflow register FILE")
 
 
 def _refs(environment: EnvironmentDocument) -> str:
     kinds = (("branch", "branches", environment["branches"]), ("tag", "tags", environment["tags"]))
-    told = [f"the {many if each[1:] else one} {', '.join(each)}" for one, many, each in kinds if each]
-    return " and ".join(told) or "all branches and tags"
+    phrases = [
+        f"the {plural if patterns[1:] else singular} {', '.join(patterns)}"
+        for singular, plural, patterns in kinds
+        if patterns
+    ]
+    return " and ".join(phrases) or "all branches and tags"
 
 
 def _approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
@@ -94,27 +98,27 @@ def _approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
 @environment.command("list", epilog="Example:  coterie environment list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
-    """List the environments that have rules here."""
+    """List the environments that have rules on this machine."""
     client = client_of(socket)
     document = client.environments()
     if as_json:
         print_json(document)
         return
     if not document["environments"]:
-        say("no environment has rules; set some with: coterie environment set NAME --branch main")
+        say("no environment has rules; add rules with: coterie environment set NAME --branch main")
         return
     names = peer_names(client.members())
     rows = [
         [
-            each["name"],
-            ", ".join(each["branches"]) or ("(none)" if each["tags"] else "(all)"),
-            ", ".join(each["tags"]) or ("(none)" if each["branches"] else "(all)"),
-            _approvers(each, names) or "(nobody)",
-            each["repository"] or "(all)",
+            rules["name"],
+            ", ".join(rules["branches"]) or ("(none)" if rules["tags"] else "(all)"),
+            ", ".join(rules["tags"]) or ("(none)" if rules["branches"] else "(all)"),
+            _approvers(rules, names) or "(none)",
+            rules["repository"] or "(all)",
         ]
-        for each in document["environments"]
+        for rules in document["environments"]
     ]
-    print_table(["environment", "branches", "tags", "approved by", "repository"], rows)
+    print_table(["environment", "branches", "tags", "approvers", "repository"], rows)
 
 
 @environment.command("remove", epilog="Example:  coterie environment remove production")
@@ -122,9 +126,9 @@ def list_(socket: Path | None, as_json: bool) -> None:
 @repository_option
 @text_argument("name")
 def remove(socket: Path | None, as_json: bool, repository: str | None, name: str) -> None:
-    """Remove the rules of the environment NAME: all branches may use it again. Its secrets stay."""
+    """Remove the rules of the environment NAME, so that any branch can use it. Its secrets are kept."""
     document = client_of(socket).remove_environment(name, given_repository(repository))
     if as_json:
         print_json(document)
     else:
-        say(f"{paint('✓', 'green', sys.stderr)} the environment {name} has no rules any more")
+        say(f"{paint('✓', 'green', sys.stderr)} removed the rules of environment {name}")

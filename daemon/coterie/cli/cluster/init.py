@@ -24,35 +24,38 @@ LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
 @click.command(
     "init",
     cls=AdvisedCommand,
-    advice=("init takes no argument", "what people call the coterie is an option: coterie init --name office"),
+    advice=("init takes no arguments", "use --name to name the coterie: coterie init --name office"),
     epilog="Example:  coterie init --name office",
 )
 @json_option
-@click.option("--name", default="home", show_default=True, help="What people call the coterie.")
+@click.option("--name", default="home", show_default=True, help="Name of the coterie.")
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
     metavar="DIR",
     envvar="COTERIE_DATA_DIR",
-    help="Key, clock, blobs and logs  [default: as the settings say]",
+    help="Data directory  [default: from the settings]",
 )
 @config_option
 def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None) -> None:
-    """Make this machine's key and found a coterie, of which it is the first member and admin. Needs no daemon."""
+    """Create a coterie with this machine as its admin.
+
+    Generates this machine's key. Does not need a daemon.
+    """
     from coterie.app.founding import found, found_with_recovery_key
 
     settings = _settings(config)
-    where = data_dir or (settings.data_dir if settings else default_data_dir())
+    directory = data_dir or (settings.data_dir if settings else default_data_dir())
     recovery_key = ""
-    if as_json or sys.stderr.isatty():  # else it might end in the log file of a script
-        founding, recovery_key = found_with_recovery_key(where, name)
+    if as_json or sys.stderr.isatty():  # Otherwise the recovery key could end up in a script's log.
+        membership, recovery_key = found_with_recovery_key(directory, name)
     else:
-        founding = found(where, name)
-    show_founding(founding, where, as_json, "founded", settings, recovery_key)
+        membership = found(directory, name)
+    show_founding(membership, directory, as_json, "created", settings, recovery_key)
 
 
 def _settings(config: Path | None) -> "Settings | None":
-    """The settings that the daemon will have; None where it will refuse them, which is told."""
+    """Load the daemon's settings. If the default ones are invalid, print the error and return None."""
     from coterie.settings.settings import load_settings
 
     try:
@@ -65,55 +68,55 @@ def _settings(config: Path | None) -> "Settings | None":
 
 
 def show_founding(
-    founding: "Founding",
+    membership: "Founding",
     data_dir: Path,
     as_json: bool,
     verb: str,
     settings: "Settings | None",
     recovery_key: str = "",
 ) -> None:
-    """Tells what `init` or `join` did, and what the daemon will do with the settings."""
+    """Print the result of `init` or `join`, and how the daemon will use the network."""
     if as_json:
         print_json(
             {
                 "schema": "coterie.founding/1",
-                "peer": founding.peer,
-                "coterie": founding.coterie,
-                "coterie_name": founding.coterie_name,
-                "roles": list(founding.roles),
+                "peer": membership.peer,
+                "coterie": membership.coterie,
+                "coterie_name": membership.coterie_name,
+                "roles": list(membership.roles),
                 "data_dir": str(data_dir),
                 **({"recovery_key": recovery_key} if recovery_key else {}),
             }
         )
         return
-    print(founding.peer)
-    coterie = f"{founding.coterie_name or 'a coterie'} ({founding.coterie})"
-    say(f"{verb} {coterie} as {', '.join(founding.roles)}, in {data_dir}")
+    print(membership.peer)
+    coterie = f"{membership.coterie_name or 'a coterie'} ({membership.coterie})"
+    say(f"{verb} {coterie}; roles: {', '.join(membership.roles)}; data directory: {data_dir}")
     if settings is not None:
         tell_reach(settings, file=click.get_current_context().params["config"])
     if recovery_key:
         say(recovery_key)
         tell_recovery_key()
-    elif verb == "founded":
-        say("for the day when all admins are lost, once the daemon runs: coterie recovery new")
-    if founding.used_recovery_key:
-        say("that recovery key is used up; make the next one, once the daemon runs: coterie recovery new")
+    elif verb == "created":
+        say("once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new")
+    if membership.used_recovery_key:
+        say("that recovery key is now used up; once the daemon is running, create another: coterie recovery new")
     say(f"next: {_start_command()}")
 
 
 def tell_recovery_key() -> None:
-    """Says what to do with a recovery key that was just printed."""
-    say("this is a recovery key: keep it on paper, it is shown only now")
-    say("should all admins be lost, it makes any machine one: coterie join KEY && coterie up")
+    """Explain how to store and use the recovery key that was just printed."""
+    say("this recovery key is shown only once: write it down and store it safely")
+    say("use it on any machine to regain admin access if all admins are lost: coterie join KEY && coterie up")
 
 
 def _start_command() -> str:
-    """`coterie up`, with the options of this command that say where it put the data."""
+    """Return `coterie up` with the --config and --data-dir options of the current command."""
     context = click.get_current_context()
-    given = (
+    explicit_names = (
         name for name in ("config", "data_dir") if context.get_parameter_source(name) is ParameterSource.COMMANDLINE
     )
-    options = (f" --{name.replace('_', '-')} {shlex.quote(str(context.params[name]))}" for name in given)
+    options = (f" --{name.replace('_', '-')} {shlex.quote(str(context.params[name]))}" for name in explicit_names)
     return "coterie up" + "".join(options)
 
 
@@ -122,26 +125,27 @@ def _start_command() -> str:
 @click.argument("token", metavar="TOKEN", nargs=-1, required=True)
 @data_dir_option
 @config_option
-@click.option("--name", help="What people call this peer  [default: the host's name]")
-@click.option("--label", "labels", multiple=True, help="A label of runs-on that this machine serves; may repeat.")
-@click.option("--slots", type=int, help="How many tasks run here at a time.")
-def join(as_json: bool, token: tuple[str, ...], config: Path | None, **given: object) -> None:
-    """Join a coterie with a token from `coterie invite`. Needs no daemon.
+@click.option("--name", help="Name of this peer  [default: the hostname]")
+@click.option("--label", "labels", multiple=True, help="Offer this runs-on label (repeatable).")
+@click.option("--slots", type=int, help="Maximum number of concurrent tasks.")
+def join(as_json: bool, token: tuple[str, ...], config: Path | None, **options: object) -> None:
+    """Join a coterie with a token from `coterie invite`.
 
-    TOKEN may stand in quotes, in pieces, or in the sentence that it came in.
-
-    `-` reads it from standard input: the list of processes and the shell's history do not show it then.
+    TOKEN may be quoted, split by whitespace, or pasted with surrounding text. Use `-` to read it from stdin, which
+    keeps it out of the process list and shell history. Does not need a daemon.
     """
     from coterie.app import founding
     from coterie.settings.settings import load_settings
     from coterie_protocols.membership.invitation import holds_token
 
-    settings = load_settings(config, {key: value for key, value in given.items() if value is not None and value != ()})
+    settings = load_settings(
+        config, {key: value for key, value in options.items() if value is not None and value != ()}
+    )
     if len(token) > 1 and holds_token(token[0]):
-        raise UserError("TOKEN is all that it takes", "what people call this machine is an option: --name NAME")
+        raise UserError("expected only a TOKEN", "use --name NAME to name this machine")
     text = read_token() if token == ("-",) else " ".join(token)
     if not text.strip():
-        raise UserError("the token is empty", "paste what `coterie invite` printed")
+        raise UserError("the token is empty", "paste the token printed by `coterie invite`")
     labels = settings.offered_labels()
     joined = founding.join(settings.data_dir, text, settings.given_name, labels, settings.slots)
     show_founding(joined, settings.data_dir, as_json, "joined" if joined.is_let_in else "invited to", settings)
@@ -152,45 +156,51 @@ def join(as_json: bool, token: tuple[str, ...], config: Path | None, **given: ob
 @click.argument("token", metavar="[TOKEN]", nargs=-1)
 @data_dir_option
 @config_option
-@click.option("--name", help="What people call this peer  [default: the host's name]")
+@click.option("--name", help="Name of this peer  [default: the hostname]")
 def renew(as_json: bool, token: tuple[str, ...], config: Path | None, data_dir: Path | None, name: str | None) -> None:
-    """Give this machine a key of its own, where another one has the same. The daemon must be stopped.
+    """Give this machine a new key, if another machine has the same one.
 
-    So it is after a disk was cloned, or a backup restored while its original still runs. The machine becomes a new
-    member; the other one keeps the old key. Where this machine did not join as an admin, an admin's `coterie invite`
-    prints the TOKEN; `-` reads it from standard input.
+    This happens when a disk is cloned, or a backup is restored while the original is still running. Stop the daemon
+    first. This machine becomes a new member, and the other one keeps the old key.
+
+    Unless this machine joined as an admin, pass a TOKEN from an admin's `coterie invite`. Use `-` to read it from
+    stdin.
     """
     from coterie.app import renewing
     from coterie.settings.settings import load_settings
 
-    given = {"data_dir": data_dir, "name": name}
-    settings = load_settings(config, {key: value for key, value in given.items() if value is not None})
+    overrides = {"data_dir": data_dir, "name": name}
+    settings = load_settings(config, {key: value for key, value in overrides.items() if value is not None})
     text = read_token() if token == ("-",) else " ".join(token)
     renewed = renewing.renew(settings.data_dir, text, settings.given_name, settings.offered_labels(), settings.slots)
     show_founding(renewed, settings.data_dir, as_json, "invited to", settings)
 
 
 def read_token() -> str:
-    """The token from standard input; who types there is told how."""
+    """Read the token from stdin, with a prompt if it is a terminal."""
     if sys.stdin.isatty():
         say("paste the token, then press Enter and Ctrl-D")
     return sys.stdin.read(TOKEN_CHARS_MAX)
 
 
-def tell_reach(settings: "Settings", who: str = "`coterie up` will do", file: Path | None = None) -> None:
-    """Says what the daemon does with these settings, and which setting turns each of it off."""
+def tell_reach(settings: "Settings", subject: str = "`coterie up` will do", file: Path | None = None) -> None:
+    """Print how the daemon will use the network, and the setting that disables each behavior."""
     is_open = not all(address.startswith(LOOPBACK) for address in settings.listen)
-    ways = {
+    behaviors = {
         f"listen on {', '.join(settings.listen)}": "listen: [/ip4/127.0.0.1/tcp/7411]" if is_open else "",
         "ask the router to forward that port": "port_mapping: false" if is_open and settings.port_mapping else "",
-        "show itself on the local network": "local_discovery: false" if is_open and settings.local_discovery else "",
-        "look for members by public IPFS nodes": "public_network: false" if settings.speaks_with_strangers() else "",
+        "advertise itself on the local network": "local_discovery: false"
+        if is_open and settings.local_discovery
+        else "",
+        "discover members through public IPFS nodes": "public_network: false"
+        if settings.speaks_with_strangers()
+        else "",
     }
-    told = {way: off for way, off in ways.items() if off}
-    if not told:
+    enabled = {behavior: opt_out for behavior, opt_out in behaviors.items() if opt_out}
+    if not enabled:
         return
-    width = max(map(len, told))
-    say(f"{who} this; the setting beside it turns it off:")
-    for way, off in told.items():
-        say(f"  {way.ljust(width)}  {off}")
-    say(f"settings are kept in {file or next(iter(usual_config_files()))}; `coterie config` explains them")
+    width = max(map(len, enabled))
+    say(f"{subject} the following; to disable an item, use the setting next to it:")
+    for behavior, opt_out in enabled.items():
+        say(f"  {behavior.ljust(width)}  {opt_out}")
+    say(f"settings are read from {file or next(iter(usual_config_files()))}; see `coterie config`")

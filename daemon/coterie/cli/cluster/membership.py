@@ -1,4 +1,4 @@
-"""`coterie peer remove`, `peer role`, `peer heir` and `coterie leave`: who is a member, and with which roles."""
+"""`coterie peer remove`, `peer role`, `peer heir` and `coterie leave`: manage members and their roles."""
 
 import sys
 from collections.abc import Callable
@@ -16,35 +16,35 @@ if TYPE_CHECKING:
     from coterie.formats.documents import RemovalDocument, RolesDocument
 
 ROLES = ("admin", "submit", "work", "observe")
-_yes = click.option("--yes", "-y", is_flag=True, help="Do not ask.")
-_reason = click.option("--reason", default="", help="Why; the machine is told.")
+_yes = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
+_reason = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
 _since = click.option(
-    "--since", default="", metavar="EVENT", help="An event or run of it: from there on nothing counts."
+    "--since", default="", metavar="EVENT", help="Invalidate the member's actions from this event or run onward."
 )
 
 
 def _removal_options(command: Command) -> Command:
-    """Adds the options of the commands that remove a member."""
+    """Add the options shared by the commands that remove a member."""
     return daemon_options(_since(_reason(_yes(text_argument("name")(command)))))
 
 
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
 @_removal_options
 def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
-    """Remove the member NAME, at once and for good.
+    """Remove the member NAME immediately and permanently.
 
-    What it finished stays, what it runs goes on elsewhere, and its unused invitations end. With --since, nothing counts
-    that it did from that event or run on, as where somebody else had its key.
+    Its finished results are kept, its running tasks move to other machines, and its unused invitations are revoked. If
+    its key was compromised, use --since to invalidate everything it did from that event or run onward.
 
-    At the end stand the secrets that it could read. Change them: it keeps what it has.
+    Prints the secrets it had access to. Rotate them, because it may still have copies.
     """
     client = client_of(socket)
-    _ask(f"Remove {name}? It can come back by a new invitation alone.", yes)
+    _ask(f"Remove {name}? It will need a new invitation to rejoin.", yes)
     document = client.remove_member(name, since, reason)
     if as_json:
         print_json(document)
         return
-    say(f"{document['name']} is no member any more")
+    say(f"removed {document['name']}")
     _tell_unaware(document)
     _tell_secrets(document)
 
@@ -52,41 +52,41 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
 @click.command("replace", epilog="Example:  coterie peer replace laptop | ssh new-laptop coterie join -")
 @_removal_options
 def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
-    """Remove the member NAME, and print a token with which another machine takes its place.
+    """Remove the member NAME and print an invitation for its replacement.
 
-    That machine gets the name, the roles, and the labels that NAME was invited with.
+    The new machine inherits the name, roles and labels that NAME was invited with.
     """
     client = client_of(socket)
-    _ask(f"Remove {name}, and let another machine take its place?", yes)
+    _ask(f"Remove {name} and invite a replacement?", yes)
     document = client.replace_member(name, since, reason)
     if as_json:
         print_json(document)
         return
     print(document["token"])
     removal = document["removal"]
-    say(f"{removal['name']} is no member any more")
-    say(f"on the new machine, until {document['expires_at']}: coterie join TOKEN && coterie up")
+    say(f"removed {removal['name']}")
+    say(f"on the new machine, before {document['expires_at']}: coterie join TOKEN && coterie up")
     _tell_unaware(removal)
     _tell_secrets(removal, say)
 
 
 def _tell_secrets(document: "RemovalDocument", show: Callable[[str], None] = show) -> None:
-    """The most useful lines: what to do next."""
+    """Print the secrets that the removed member had access to and that must be rotated."""
     if document["secrets"]:
-        say("it could read these secrets, and keeps them: change these")
+        say("it had access to these secrets; rotate them:")
     for secret in document["secrets"]:
-        where = f" (environment {secret['environment']})" if secret["environment"] else ""
-        show(f"{secret['name']}{where}, set on {', '.join(secret['of'])}")
+        scope = f" (environment {secret['environment']})" if secret["environment"] else ""
+        show(f"{secret['name']}{scope}, set on {', '.join(secret['of'])}")
     if document["unnamed"]:
         runs = count(document["unnamed"], "run")
-        say(f"and those of {runs} that this machine cannot open: see on the machines that submitted them")
+        say(f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines")
     if not document["secrets"] and not document["unnamed"]:
-        say("no secret is known that it could read")
+        say("it had no access to any known secrets")
 
 
 def _tell_unaware(document: "RemovalDocument | RolesDocument") -> None:
     if document["unaware"]:
-        say(f"older releases run on {', '.join(document['unaware'])}: until these are updated, they do not heed this")
+        say(f"{', '.join(document['unaware'])}: running an older release, which ignores this change until upgraded")
 
 
 @click.command("role", epilog="Example:  coterie peer role laptop submit work")
@@ -94,17 +94,17 @@ def _tell_unaware(document: "RemovalDocument | RolesDocument") -> None:
 @text_argument("name")
 @click.argument("roles", nargs=-1, required=True, type=click.Choice(ROLES))
 def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) -> None:
-    """Give the member NAME these roles, and no others.
+    """Set the roles of the member NAME, replacing its current roles.
 
-    They hold for all that it does from now on.
+    The new roles apply to everything it does from now on.
     """
     document = client_of(socket).set_roles(name, roles)
     if as_json:
         print_json(document)
         return
-    say(f"{document['name']} has the roles {', '.join(document['roles'])} now")
+    say(f"{document['name']} now has the roles {', '.join(document['roles'])}")
     if "admin" in document["roles"] and not document["invites"]:
-        say("this machine could not let it invite others: an admin that can has to give it the role again")
+        say("this machine cannot grant the right to invite; an admin that has it must assign the role again")
     _tell_unaware(document)
 
 
@@ -112,16 +112,16 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
 @daemon_options
 @text_argument("name")
 def heir(socket: Path | None, as_json: bool, name: str) -> None:
-    """Let the admin NAME come right behind this one, before all others.
+    """Make NAME the next-ranking admin after this one.
 
-    Where admins remove each other, the one that comes first stays. So who founded the coterie hands it over: name an
-    heir here, then `coterie leave`.
+    If admins remove each other, the higher-ranking one stays. To hand over a coterie that you created, name a successor
+    and then run `coterie leave`.
     """
     document = client_of(socket).name_heir(name)
     if as_json:
         print_json(document)
     else:
-        say(f"{document['name']} comes right behind this machine among the admins")
+        say(f"{document['name']} is now the next-ranking admin after this machine")
 
 
 @click.command("leave", epilog="Example:  coterie leave")
@@ -129,25 +129,25 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
 @_reason
 @_yes
 def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
-    """Leave the coterie with this machine.
+    """Remove this machine from the coterie.
 
-    What it finished stays. Its key never comes back: `coterie join TOKEN` makes another one.
+    Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
     """
     client = client_of(socket)
-    _ask("Leave the coterie? This machine can come back by a new invitation alone.", yes)
+    _ask("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
     document = client.leave(reason)
     if as_json:
         print_json(document)
         return
     say(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
-    say("next: coterie down; or join another coterie: coterie down, then coterie join TOKEN")
+    say("next: coterie down; then, to join another coterie: coterie join TOKEN")
 
 
 def _ask(question: str, yes: bool) -> None:
-    """Raises UserError where nobody can be asked, or the answer is no."""
+    """Prompt for confirmation. Raise UserError if the user declines or stdin is not a terminal."""
     if yes:
         return
     if not sys.stdin.isatty():
-        raise UserError("nobody is there to confirm this", "repeat with --yes if it is meant")
+        raise UserError("cannot ask for confirmation: stdin is not a terminal", "pass --yes to confirm")
     if not click.confirm(question, err=True):
         raise UserError("nothing was changed")

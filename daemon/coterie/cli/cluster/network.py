@@ -1,4 +1,4 @@
-"""`coterie network` and `coterie bootstrap`: how this peer and others reach and find each other."""
+"""`coterie network` and `coterie bootstrap`: reachability and peer discovery."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,24 +24,24 @@ from coterie.formats.documents import (
 
 COLOURS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
 SOURCES: Final = {
-    "configured": "as `announce` says",
+    "configured": "set in `announce`",
     "mapped": "forwarded by the router",
-    "observed": "where several others see it",
-    "listened": "its own",
-    "relayed": "a relay",
+    "observed": "observed by several peers",
+    "listened": "local interface",
+    "relayed": "relay",
 }
 NATS: Final = {
     "unknown": "",
     "open": "",
-    "cone": "lets direct connections be arranged from both sides",
-    "symmetric": "hides ports: two such networks cannot connect directly",
+    "cone": "cone NAT: hole punching is possible",
+    "symmetric": "symmetric NAT: cannot connect directly to another symmetric NAT",
 }
-"""Explains the types of a NAT to its owner."""
+"""The description of each NAT type."""
 ADDRESSES_SHOWN_MAX: Final = 8
 MEMBERS_SHOWN_MAX: Final = 5
 
 Line = tuple[str, str]
-"""A heading, empty where it is that of the line before, and a text."""
+"""A heading and its text. The heading is empty on continuation lines."""
 EXIT_NOBODY: Final = 1
 OUTCOMES: Final = {"connected": "green", "failed": "red", "timeout": "yellow"}
 
@@ -54,7 +54,7 @@ def network() -> None:
 @network.command("status", epilog="Example:  coterie network status --json | jq -r .verdict.reach")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Show whether others can reach this peer, how, through whom, and what to do where they cannot."""
+    """Show whether and how other peers can reach this one, and how to fix problems."""
     client = client_of(socket)
     document = client.network()
     if as_json:
@@ -65,8 +65,8 @@ def status(socket: Path | None, as_json: bool) -> None:
 
 def _show(document: NetworkDocument, names: Mapping[str, str]) -> None:
     verdict, report = document["verdict"], document["report"]
-    how = verdict["how"][0].upper() + verdict["how"][1:]
-    show(f"{paint('●', COLOURS[verdict['reach']])} {folded(how, 2)}")
+    summary = verdict["how"][0].upper() + verdict["how"][1:]
+    show(f"{paint('●', COLOURS[verdict['reach']])} {folded(summary, 2)}")
     lines = [
         *_addresses(report["addresses"], names),
         *_router(report["mapping"], report["nat"], report["public_ip"]),
@@ -76,27 +76,27 @@ def _show(document: NetworkDocument, names: Mapping[str, str]) -> None:
     width = max(len(heading) for heading, _ in lines)
     for heading, text in lines:
         show(f"  {paint(heading.ljust(width), 'dim')}  {folded(text, width + 4)}")
-    for trouble in verdict["troubles"]:
-        show(f"{paint('!', 'yellow')} {folded(trouble['what'], 2)}")
-        show(f"  {paint('fix:', 'cyan')} {folded(trouble['fix'], 7)}")
+    for problem in verdict["troubles"]:
+        show(f"{paint('!', 'yellow')} {folded(problem['what'], 2)}")
+        show(f"  {paint('fix:', 'cyan')} {folded(problem['fix'], 7)}")
 
 
 def _addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
-    places = [place_of(each["address"], names) for each in addresses[:ADDRESSES_SHOWN_MAX]]
-    width = max(map(len, places), default=0)
-    for number, (each, place) in enumerate(zip(addresses, places, strict=False)):
-        detail = f", {each['detail']}" if each["source"] == "mapped" else ""
-        yield "" if number else "addresses", f"{place.ljust(width)}  {SOURCES[each['source']]}{detail}"
-    if len(addresses) > len(places):
-        yield "", f"and {len(addresses) - len(places)} more; --json has them all"
+    formatted = [place_of(address["address"], names) for address in addresses[:ADDRESSES_SHOWN_MAX]]
+    width = max(map(len, formatted), default=0)
+    for number, (address, text) in enumerate(zip(addresses, formatted, strict=False)):
+        detail = f", {address['detail']}" if address["source"] == "mapped" else ""
+        yield "" if number else "addresses", f"{text.ljust(width)}  {SOURCES[address['source']]}{detail}"
+    if len(addresses) > len(formatted):
+        yield "", f"and {len(addresses) - len(formatted)} more; use --json to see all"
 
 
 def place_of(address: str, names: Mapping[str, str]) -> str:
-    """A multiaddr as people write it: 192.0.2.7:7411, or through whom it leads."""
+    """Format a multiaddr as host and port (192.0.2.7:7411), or as the name of its relay."""
     parts = address.split("/")[1:]
     if "p2p-circuit" in parts and "p2p" in parts:
         relay = parts[parts.index("p2p") + 1]
-        return f"through {names.get(relay) or short_peer(relay)}"
+        return f"via {names.get(relay) or short_peer(relay)}"
     if len(parts) < 4:
         return address
     host = f"[{parts[1]}]" if parts[0] == "ip6" else parts[1]
@@ -106,105 +106,110 @@ def place_of(address: str, names: Mapping[str, str]) -> str:
 def _router(
     mapping: MappingReportDocument | None, nat: NatReportDocument | None, public_ip: PublicIpReportDocument | None
 ) -> Iterator[Line]:
-    told: list[str] = []
+    lines: list[str] = []
     if mapping and mapping["external"]:
-        left = f"{duration(mapping['ends_in_s'] or 0.0)} more unless renewed"
-        told.append(f"{mapping['gateway']} forwards {mapping['external']}, {left}")
+        expiry = f"for {duration(mapping['ends_in_s'] or 0.0)} unless renewed"
+        lines.append(f"{mapping['gateway']} forwards {mapping['external']}, {expiry}")
     elif mapping and mapping["gateway"]:
-        state = "forwards no port" if mapping["reason"] else "is being asked to forward a port"
-        told += [f"{mapping['gateway']} {state}", *filter(None, mapping["reason"].split("; "))]
+        state = "has no port mapping" if mapping["reason"] else "has a pending port mapping request"
+        lines += [f"{mapping['gateway']} {state}", *filter(None, mapping["reason"].split("; "))]
     if nat and NATS[nat["nat"]]:
-        told.append(NATS[nat["nat"]])
-    yield from zip(["router", *[""] * len(told)], told, strict=False)
+        lines.append(NATS[nat["nat"]])
+    yield from zip(["router", *[""] * len(lines)], lines, strict=False)
     if public_ip:
-        known = [address for address in (public_ip["ipv4"], public_ip["ipv6"]) if address]
-        yield "public IP", ", ".join(known) or f"not known: {public_ip['reason']}"
+        addresses = [address for address in (public_ip["ipv4"], public_ip["ipv6"]) if address]
+        yield "public IP", ", ".join(addresses) or f"unknown: {public_ip['reason']}"
 
 
 def _members(report: NetworkReportDocument, others: int, names: Mapping[str, str]) -> Iterator[Line]:
     connected: Sequence[str] = report["connections"]["members"]
     relayed = set(report["relay"]["peers"]) if report["relay"] else set[str]()
     shown = [
-        names.get(peer, short_peer(peer)) + (" (through a relay)" if peer in relayed else "")
+        names.get(peer, short_peer(peer)) + (" (relayed)" if peer in relayed else "")
         for peer in connected[:MEMBERS_SHOWN_MAX]
     ]
     if len(connected) > len(shown):
         shown.append(f"{len(connected) - len(shown)} more")
-    told = f"{len(connected)} of {others} connected" if others else "no others yet"
-    yield "members", ": ".join(filter(None, [told, ", ".join(shown)]))
-    if strangers := report["connections"]["strangers"]:
-        yield "strangers", f"{count(strangers, 'peer')} of other networks, to find members through them"
+    summary = f"{len(connected)} of {others} connected" if others else "no other members yet"
+    yield "members", ": ".join(filter(None, [summary, ", ".join(shown)]))
+    if non_members := report["connections"]["strangers"]:
+        yield "non-members", f"{count(non_members, 'peer')} of other networks, used to discover members"
     if report["relay"] and report["relay"]["serving"]:
         yield "relaying", f"for {count(report['relay']['serving'], 'peer')}"
 
 
 def _search(bootstrap: BootstrapReportDocument | None, dht: DhtReportDocument | None) -> Iterator[Line]:
-    told: list[str] = []
+    lines: list[str] = []
     if bootstrap and bootstrap["state"] == "running":
-        told.append("looking for peers now")
+        lines.append("searching for peers")
     elif bootstrap and bootstrap["last"]:
-        following = "" if bootstrap["next_in_s"] is None else f"; again in {duration(bootstrap['next_in_s'])}"
-        told.append(f"{bootstrap['last']}{following}")
+        next_attempt = "" if bootstrap["next_in_s"] is None else f"; next attempt in {duration(bootstrap['next_in_s'])}"
+        lines.append(f"{bootstrap['last']}{next_attempt}")
     if dht and dht["peers"]:
-        when = "" if dht["provided_age_s"] is None else f", told of this peer {duration(dht['provided_age_s'])} ago"
-        told.append(f"{count(dht['peers'], 'node')} of the public directory (DHT){when}")
-    yield from zip(["search", *[""] * len(told)], told, strict=False)
+        announced = "" if dht["provided_age_s"] is None else f", last announced {duration(dht['provided_age_s'])} ago"
+        lines.append(f"{count(dht['peers'], 'node')} in the public DHT{announced}")
+    yield from zip(["discovery", *[""] * len(lines)], lines, strict=False)
 
 
 @click.group("bootstrap", cls=CommandGroup)
 def bootstrap() -> None:
-    """Look for other members now, or show earlier attempts.
+    """Run peer discovery now, or show past attempts.
 
-    It looks by itself at the start, and whenever connections run low.
+    The daemon runs discovery automatically at startup and whenever it has too few connections.
     """
 
 
 @bootstrap.command("run", epilog="Example:  coterie bootstrap run")
 @daemon_options
 def run(socket: Path | None, as_json: bool) -> int:
-    """Look for peers now, and show what was tried. Exits with 1 if nobody was reached."""
+    """Run peer discovery now and show each attempt.
+
+    Exits with 1 if every attempt failed.
+    """
     client = client_of(socket)
     if not as_json:
-        say("looking for peers, half a minute at most ...")
+        say("searching for peers (up to 30 seconds) ...")
     document = client.bootstrap()
-    tries = document["tries"]
-    reached = {each["peer"] for each in tries if each["outcome"] == "connected"}
+    attempts = document["tries"]
+    reached = {attempt["peer"] for attempt in attempts if attempt["outcome"] == "connected"}
     if as_json:
         print_json(document)
-    elif tries:
-        _print(tries)
+    elif attempts:
+        _print(attempts)
         say(f"reached {count(len(reached), 'peer')}")
     else:
-        say("no peer is missing, or there is no way to look for one; see: coterie network status")
-    return EXIT_NOBODY if tries and not reached else 0
+        say("no peers are missing, or no discovery method is available; see `coterie network status`")
+    return EXIT_NOBODY if attempts and not reached else 0
 
 
 @bootstrap.command("history", epilog="Example:  coterie bootstrap history --json | jq '.tries[-1]'")
 @daemon_options
 def history(socket: Path | None, as_json: bool) -> None:
-    """Show what was tried, oldest first, also before the last restart."""
+    """Show past discovery attempts, oldest first, including those before the last restart."""
     document = client_of(socket).bootstrap_history()
     if as_json:
         print_json(document)
     elif document["tries"]:
         _print(document["tries"])
     else:
-        say("nothing was tried yet: no peer was missing, or there is no way to look for them")
+        say("no attempts yet: no peers were missing, or no discovery method is available")
 
 
-def _print(tries: Sequence[TryDocument]) -> None:
-    print_table(["when", "method", "peer", "took", "outcome", "address"], [_row(each) for each in tries])
+def _print(attempts: Sequence[TryDocument]) -> None:
+    print_table(["when", "method", "peer", "duration", "outcome", "address"], [_row(attempt) for attempt in attempts])
 
 
-def _row(tried: TryDocument) -> list[str]:
-    outcome = paint(tried["outcome"], OUTCOMES.get(tried["outcome"], "dim"))
-    address, reason = (tried["address"] or "").partition("/p2p/")[0], tried["reason"]
-    named = bool(address) and address.split("/")[2] in reason  # then the reason is enough, and fits into a terminal
+def _row(attempt: TryDocument) -> list[str]:
+    outcome = paint(attempt["outcome"], OUTCOMES.get(attempt["outcome"], "dim"))
+    address, reason = (attempt["address"] or "").partition("/p2p/")[0], attempt["reason"]
+    reason_has_host = (
+        bool(address) and address.split("/")[2] in reason
+    )  # the reason alone is enough, and fits the terminal
     return [
-        age(tried["at"]),
-        tried["method"],
-        short_peer(tried["peer"]),
-        duration(tried["duration_s"]),
+        age(attempt["at"]),
+        attempt["method"],
+        short_peer(attempt["peer"]),
+        duration(attempt["duration_s"]),
         outcome,
-        reason if named else ": ".join(filter(None, [address, reason])),
+        reason if reason_has_host else ": ".join(filter(None, [address, reason])),
     ]

@@ -1,4 +1,4 @@
-"""`coterie secret` and `coterie variable`: what the user keeps on this machine, and what of it a run takes along."""
+"""`coterie secret` and `coterie variable`: manage the secrets and variables stored on this machine."""
 
 import shlex
 import sys
@@ -30,28 +30,29 @@ from coterie_protocols.workflow.value_names import TOKEN_NAME, VALUE_BYTES_MAX, 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
 NO_ARGUMENT = (
-    "the value of a secret is no argument: the shell's history and the list of processes would show it",
-    "coterie secret set NAME asks for it, or reads it from standard input or --file: coterie secret set NAME < FILE",
+    "do not pass a secret as an argument: it would appear in the shell history and the process list",
+    "`coterie secret set NAME` prompts for the value, or reads it from --file or stdin: coterie secret set NAME < FILE",
 )
-"""The answer to a secret that is typed as an argument, without repeating it."""
+"""The error for a secret passed as an argument. It must not echo the value."""
 
 environment_option = click.option(
-    "--environment", "-e", default="", metavar="ENV", help="Only for jobs with this `environment`."
+    "--environment", "-e", default="", metavar="ENV", help="Apply only to jobs that use this environment."
 )
 VALUE_CHARS_SHOWN = 60
 
 
 @click.group("secret", cls=CommandGroup)
 def secret() -> None:
-    """Set, list and remove the secrets of runs.
+    """Set, list and remove secrets.
 
-    A run takes along those that its workflow names, sealed for the members that may run it. Logs never show them.
+    A run carries only the secrets that its workflow references, encrypted for the members that can run it. Secrets are
+    masked in logs.
     """
 
 
 @click.group("variable", cls=CommandGroup)
 def variable() -> None:
-    """Set, list and remove variables: the `vars` context of runs."""
+    """Set, list and remove variables (the `vars` context)."""
 
 
 @secret.command(
@@ -59,7 +60,7 @@ def variable() -> None:
     cls=AdvisedCommand,
     advice=NO_ARGUMENT,
     epilog="""\b
-Example:   coterie secret set TOKEN                              asks for the value
+Example:   coterie secret set TOKEN                              prompts for the value
            coterie secret set DEPLOY_KEY < ~/.ssh/id_deploy
            coterie secret set TOKEN --repository github.com/acme/app
 """,
@@ -67,32 +68,39 @@ Example:   coterie secret set TOKEN                              asks for the va
 @daemon_options
 @environment_option
 @repository_option
-@click.option("--file", type=click.Path(path_type=Path), metavar="FILE", help="Take the value from FILE; - is stdin.")
+@click.option(
+    "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
+)
 @text_argument("name")
 def set_secret(
     socket: Path | None, as_json: bool, environment: str, repository: str | None, file: Path | None, name: str
 ) -> None:
-    """Set the secret NAME, from FILE, from stdin, or as typed at the terminal without being shown."""
+    """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
         raise UserError(*NO_ARGUMENT)
-    place = environment, given_repository(repository)
-    if repository is not None:  # a bad one is told before the value is asked for
+    scope = environment, given_repository(repository)
+    if repository is not None:  # Reject an invalid repository before prompting for the value.
         from coterie.source.git.repository_names import repository_name
 
-        repository_name(place[1])
-    _set("secret", socket, as_json, place, name, _value(checked_name(name), file))
+        repository_name(scope[1])
+    _set("secret", socket, as_json, scope, name, _value(checked_name(name), file))
 
 
 @variable.command(
     "set",
     cls=AdvisedCommand,
-    advice=("a value of several words needs quotes", "for example: coterie variable set GREETING 'good morning'"),
+    advice=(
+        "too many arguments: quote a value that contains spaces",
+        "for example: coterie variable set GREETING 'good morning'",
+    ),
     epilog="Example:  coterie variable set REGION eu-west --environment prod",
 )
 @daemon_options
 @environment_option
 @repository_option
-@click.option("--file", type=click.Path(path_type=Path), metavar="FILE", help="Take the value from FILE; - is stdin.")
+@click.option(
+    "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
+)
 @text_argument("name")
 @click.argument("value", required=False)
 def set_variable(
@@ -104,17 +112,17 @@ def set_variable(
     name: str,
     value: str | None,
 ) -> None:
-    """Set the variable NAME to VALUE, or to what FILE or stdin holds. NAME=VALUE does the same."""
+    """Set the variable NAME to VALUE, or to the contents of a file or stdin. NAME=VALUE is also accepted."""
     if value is None and "=" in name:
         name, _, value = name.partition("=")
     if value is not None and file is not None:
-        raise UserError("the value is given twice", "give VALUE or --file")
-    place = environment, given_repository(repository)
-    _set("variable", socket, as_json, place, name, _value(checked_name(name), file) if value is None else value)
+        raise UserError("VALUE and --file cannot be used together", "pass only one of them")
+    scope = environment, given_repository(repository)
+    _set("variable", socket, as_json, scope, name, _value(checked_name(name), file) if value is None else value)
 
 
-def _set(kind: Kind, socket: Path | None, as_json: bool, place: tuple[str, str], name: str, value: str) -> None:
-    environment, repository = place
+def _set(kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], name: str, value: str) -> None:
+    environment, repository = scope
     client = client_of(socket)
     document = client.keep_value(kind, name, environment, value, repository)
     if as_json:
@@ -126,28 +134,33 @@ def _set(kind: Kind, socket: Path | None, as_json: bool, place: tuple[str, str],
 
 
 def _say_who_reads(client: Client, secret: ValueDocument) -> None:
-    """A line where runs of all repositories can read a secret of this name."""
+    """Warn if runs of any repository can read a secret with this name."""
     _say_which_branches(client, secret)
     if not secret.get("repository"):
-        say("  runs of any repository can read it; --repository REPO sets it for one")
+        say("  runs of any repository can read it; use --repository REPO to restrict it")
         return
-    for each in client.kept_values("secret")["values"]:
-        if each["name"] == secret["name"] and not each["repository"]:
-            option = f" --environment {shlex.quote(each['environment'])}" if each["environment"] else ""
-            say(f"  runs of all others read an older one; to end that: coterie secret remove {each['name']}{option}")
+    for existing in client.kept_values("secret")["values"]:
+        if existing["name"] == secret["name"] and not existing["repository"]:
+            option = f" --environment {shlex.quote(existing['environment'])}" if existing["environment"] else ""
+            say(
+                "  other repositories can still read an older value; to remove it: coterie secret remove "
+                f"{existing['name']}{option}"
+            )
 
 
 def _say_which_branches(client: Client, secret: ValueDocument) -> None:
-    """A line where the secret is of an environment without rules."""
+    """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
-    ruled = [each["repository"] for each in ruled_environments(client) if each["name"] == environment]
-    if environment and not {"", secret.get("repository", "")}.intersection(ruled):
+    protected_repositories = [
+        rules["repository"] for rules in ruled_environments(client) if rules["name"] == environment
+    ]
+    if environment and not {"", secret.get("repository", "")}.intersection(protected_repositories):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
-        say(f"  jobs of any branch can read it; to keep it for some: {command}")
+        say(f"  jobs of any branch can read it; to restrict it: {command}")
 
 
 def _value(name: str, file: Path | None) -> str:
-    """The text of `file`, stdin or the terminal, without the line end that editors and `echo` put after it."""
+    """Read a value from `file`, stdin or a prompt, and strip the trailing newline that editors and `echo` add."""
     file = None if file == STDIN else file
     if file is None and sys.stdin.isatty():
         return ask_secret(name)
@@ -155,14 +168,16 @@ def _value(name: str, file: Path | None) -> str:
         if file is None:
             data = sys.stdin.buffer.read(VALUE_BYTES_MAX + 3)
         else:
-            with file.open("rb") as opened:
-                data = opened.read(VALUE_BYTES_MAX + 3)
+            with file.open("rb") as stream:
+                data = stream.read(VALUE_BYTES_MAX + 3)
         return data.decode().removesuffix("\n").removesuffix("\r")
     except OSError as error:
-        raise UserError(f"{file}: cannot be read: {error.strerror}", "name a file that holds the value") from None
+        raise UserError(
+            f"cannot read {file}: {error.strerror}", "pass a readable file that contains the value"
+        ) from None
     except UnicodeDecodeError:
         raise UserError(
-            f"the value of {name} is not text in UTF-8", "store it in base64, and decode it in a step"
+            f"the value of {name} is not valid UTF-8", "encode it as base64, and decode it in a step"
         ) from None
 
 
@@ -173,11 +188,11 @@ def _remove(
     if as_json:
         print_json(document)
     else:
-        say(f"{paint('✓', 'green', sys.stderr)} {kind} {checked_name(name)} is removed")
+        say(f"{paint('✓', 'green', sys.stderr)} removed {kind} {checked_name(name)}")
 
 
 def _place(value: ValueDocument) -> str:
-    environment = f" for the environment {value['environment']}" if value["environment"] else ""
+    environment = f" for environment {value['environment']}" if value["environment"] else ""
     return environment + (f" of {value['repository']}" if value.get("repository") else "")
 
 
@@ -203,7 +218,11 @@ def list_variables(socket: Path | None, as_json: bool, repository: str | None) -
 @repository_option
 @text_argument("name")
 def remove_secret(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
-    """Remove the secret NAME; without --repository the one for all repositories. Submitted runs keep it."""
+    """Remove the secret NAME.
+
+    Without --repository, removes the secret that applies to all repositories. Runs that are already submitted keep
+    their copy.
+    """
     _remove("secret", socket, as_json, environment, repository, name)
 
 
@@ -213,90 +232,96 @@ def remove_secret(socket: Path | None, as_json: bool, environment: str, reposito
 @repository_option
 @text_argument("name")
 def remove_variable(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
-    """Remove the variable NAME; without --repository the one for all repositories."""
+    """Remove the variable NAME.
+
+    Without --repository, removes the variable that applies to all repositories.
+    """
     _remove("variable", socket, as_json, environment, repository, name)
 
 
 def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository: str | None) -> None:
-    """Prints those that are kept here, or those of one repository alone."""
+    """Print the stored secrets or variables, optionally only those of one repository."""
     document = client_of(socket).kept_values(kind)
     if repository is not None:
         from coterie.source.git.repository_names import repository_name
 
-        known = {each.get("repository") for each in document["values"]} - {""}
-        name = repository if repository in known else repository_name(given_repository(repository))
-        document["values"] = [each for each in document["values"] if each.get("repository") == name]
+        repositories = {entry.get("repository") for entry in document["values"]} - {""}
+        name = repository if repository in repositories else repository_name(given_repository(repository))
+        document["values"] = [entry for entry in document["values"] if entry.get("repository") == name]
     if as_json:
         print_json(document)
         return
     values = document["values"]
     if not values:
-        of_it, option = (" of this repository", f" --repository {shlex.quote(repository)}") if repository else ("", "")
-        say(f"there are no {kind}s{of_it}; set one with: coterie {kind} set NAME{option}")
+        scope, option = (" for this repository", f" --repository {shlex.quote(repository)}") if repository else ("", "")
+        say(f"no {kind}s{scope}; set one with: coterie {kind} set NAME{option}")
         return
     rows = [
         [
-            each["name"],
-            each["environment"] or "(all jobs)",
-            *_shown(each),
-            age(each["updated_at"]),
-            each.get("repository") or "(all)",
+            entry["name"],
+            entry["environment"] or "(all jobs)",
+            *_shown(entry),
+            age(entry["updated_at"]),
+            entry.get("repository") or "(all)",
         ]
-        for each in values
+        for entry in values
     ]
     print_table(["name", "environment", *(["value"] if kind == "variable" else []), "updated", "repository"], rows)
 
 
 def _shown(value: ValueDocument) -> list[str]:
-    """A variable's value on one line of a table; a secret has none."""
+    """Return a variable's value as a one-line table cell, or no cell for a secret."""
     if value["value"] is None:
         return []
-    first, more, _ = value["value"].partition("\n")
-    return [f"{first[:VALUE_CHARS_SHOWN]}…" if more or len(first) > VALUE_CHARS_SHOWN else first]
+    first, newline, _ = value["value"].partition("\n")
+    return [f"{first[:VALUE_CHARS_SHOWN]}…" if newline or len(first) > VALUE_CHARS_SHOWN else first]
 
 
 def kept_for(
-    client: Client, folder: Path, workflow: str, given: GivenValues
+    client: Client, directory: Path, workflow: str, supplied: GivenValues
 ) -> tuple[Mapping[str, str], tuple[str, ...]]:
-    """Every job's variables for a workflow in `folder`, and the names of its repository if anything is bound to one.
+    """Return the variables for all jobs of a workflow in `directory`, and the names of its repository.
 
-    Says which secrets the workflow reads that nobody has set.
+    The names are empty unless a secret, variable or environment is bound to a repository. Also warn about secrets that
+    the workflow reads but that are not set.
     """
-    from coterie.source.git.repository_names import names_around  # the commands here do without
+    from coterie.source.git.repository_names import names_around  # Not needed by the commands in this module.
     from coterie_protocols.workflow.values_used import ALL, values_used
 
     secrets = client.kept_values("secret")["values"]
     variables = client.kept_values("variable")["values"]
-    is_bound = any(each.get("repository") for each in (*secrets, *variables, *ruled_environments(client)))
-    names = names_around(folder) if is_bound else ()  # which daemons of release 0.1.0 would refuse
-    missing = values_used([workflow]).secrets - given.secrets.keys() - {ALL, TOKEN_NAME}
-    missing -= {each["name"] for each in readable(secrets, names)}
+    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *ruled_environments(client)))
+    names = names_around(directory) if is_bound else ()  # 0.1.0 daemons reject the names
+    missing = values_used([workflow]).secrets - supplied.secrets.keys() - {ALL, TOKEN_NAME}
+    missing -= {entry["name"] for entry in readable(secrets, names)}
     warn_of_unset(missing, "coterie secret set ", _options_by_secret(workflow) if missing else {})
-    return {each["name"]: each["value"] or "" for each in readable(variables, names) if not each["environment"]}, names
+    return {
+        entry["name"]: entry["value"] or "" for entry in readable(variables, names) if not entry["environment"]
+    }, names
 
 
 def _options_by_secret(workflow: str) -> Mapping[str, str]:
-    """Finds the commands that set a secret only for the jobs that read it, where these have an environment."""
+    """Return a hint for each secret that only jobs with an environment read: set it for that environment only."""
     from coterie_protocols.workflow.values_used import environments_by_secret
 
-    said = "; for the job's environment alone: coterie secret set"
+    prefix = "; to limit it to the job's environment: coterie secret set"
     return {
-        secret: f"{said} {secret} -e {' or '.join(map(shlex.quote, sorted(names)))}"
+        secret: f"{prefix} {secret} -e {' or '.join(map(shlex.quote, sorted(names)))}"
         for secret, names in environments_by_secret(workflow).items()
         if names
     }
 
 
 def ruled_environments(client: Client) -> list[EnvironmentDocument]:
-    """The environments that have rules here."""
+    """Return the environments that have rules on this machine."""
     try:
         return list(client.environments()["environments"])
-    except Refused as refused:
-        if refused.problem.get("status") == HTTP_NOT_FOUND:
-            return []  # a daemon of an earlier version knows no rules
+    except Refused as error:
+        if error.problem.get("status") == HTTP_NOT_FOUND:
+            return []  # Older daemons do not support environment rules.
         raise
 
 
 def readable(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
-    """The values that runs of the repository with these names can read; of one name the last counts."""
-    return [each for name in ("", *names) for each in values if each.get("repository", "") == name]
+    """Return the entries visible to the repository with these names. For duplicate names, the last entry wins."""
+    return [entry for name in ("", *names) for entry in values if entry.get("repository", "") == name]

@@ -19,10 +19,13 @@ ORDER = ("running", "queued", "success", "failure", "cancelled")
 @click.command("status", epilog="Example:  coterie status --json")
 @daemon_options
 @optional_run
-@click.option("--all", "everything", is_flag=True, help="With RUN: show all steps.")
+@click.option("--all", "everything", is_flag=True, help="With RUN, show all steps.")
 @click.pass_context
 def status(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, everything: bool) -> None:
-    """Show this daemon on one screen; with RUN that run, as `coterie workflow status` does."""
+    """Show the status of the daemon.
+
+    With RUN, show that run instead, like `coterie workflow status`.
+    """
     if run is not None:
         from coterie.cli.workflow.status import status as status_of_run
 
@@ -37,15 +40,19 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
 
 
 def _show(status: StatusDocument, network: str) -> None:
-    alone = status["members"] == 1
-    company = "alone in its coterie" if alone else f"{status['connected']} of {status['members'] - 1} others connected"
+    is_only_member = status["members"] == 1
+    connections = (
+        "no other members"
+        if is_only_member
+        else f"{status['connected']} of {status['members'] - 1} other members connected"
+    )
     free = f"{status['free']} of {count(status['slots'], 'slot')} free"
-    show(folded(f"{paint('●', 'green')} {paint(status['name'], 'bold')} is up: {company}, {free}", 2))
+    show(folded(f"{paint('●', 'green')} {paint(status['name'], 'bold')} is up: {connections}, {free}", 2))
     print_fields(
         {
             "coterie": f"{status['coterie_name']}  {paint(status['coterie'], 'dim')}",
-            "draining": "takes nothing new, until `coterie peer drain --end`" if status.get("draining") else "",
-            "same key": one_line(status.get("twin", "")),
+            "draining": "not accepting new work until `coterie peer drain --end`" if status.get("draining") else "",
+            "duplicate key": one_line(status.get("twin", "")),
             "peer": status["peer"],
             "roles": ", ".join(status["roles"]),
             "labels": ", ".join(status["labels"]),
@@ -55,13 +62,13 @@ def _show(status: StatusDocument, network: str) -> None:
             "runs": _runs(status["runs"]) or "none yet",
             "history": NEWEST_RUNS if status.get("is_excerpt") else "",
             "tasks": _runs(status.get("tasks", {})),
-            "workers": f"{status['workers']} here" if status.get("workers") else "",
-            "duties": ", ".join(status.get("duties", ())),
+            "workers": f"{status['workers']} local" if status.get("workers") else "",
+            "singleton tasks": ", ".join(status.get("duties", ())),
             "dashboard": status.get("dashboard", ""),
             **_isolation(status.get("isolation")),
             "to approve": ", ".join(f"coterie approve {short_run(run)}" for run in status.get("approvals", ())),
             "running": ", ".join(_task(task) for task in status["running"]),
-            "kept for": _kept(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
+            "stored for": _kept(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
             "old files": _found(status.get("found_bytes", 0)),
             "old runs": _old_runs(status.get("old_runs", "")),
             "update": "; ".join(map(one_line, status.get("outdated", ()))),
@@ -72,7 +79,7 @@ def _show(status: StatusDocument, network: str) -> None:
 
 
 def _isolation(isolation: IsolationDocument | None) -> dict[str, str]:
-    if isolation is None:  # of an older daemon
+    if isolation is None:  # older daemons do not report it
         return {}
     if not isolation["problem"]:
         return {"isolation": isolation["level"]}
@@ -80,33 +87,32 @@ def _isolation(isolation: IsolationDocument | None) -> dict[str, str]:
 
 
 def _kept(members: Sequence[KeptDocument], bytes_max: int) -> str:
-    """Lists the disk space of other members here, and how much each may have."""
+    """Format the disk space that each other member uses on this machine, and the quota."""
     if not members:
         return ""
     from coterie.sandbox.processes.limits import size_text
 
-    shown = [f"{one_line(each['name'])} {size_text(each['size_bytes'])}" for each in members[:MEMBERS_SHOWN_MAX]]
-    more = [f"{len(members) - MEMBERS_SHOWN_MAX} more"] if len(members) > MEMBERS_SHOWN_MAX else []
-    return f"{', '.join([*shown, *more])} (at most {size_text(bytes_max)} each)"
+    shown = [f"{one_line(member['name'])} {size_text(member['size_bytes'])}" for member in members[:MEMBERS_SHOWN_MAX]]
+    overflow = [f"{len(members) - MEMBERS_SHOWN_MAX} more"] if len(members) > MEMBERS_SHOWN_MAX else []
+    return f"{', '.join([*shown, *overflow])} (limit: {size_text(bytes_max)} each)"
 
 
 def _found(size: int) -> str:
-    """Tells of files that an upgrade found, and what to do about them."""
+    """Describe the files left by an earlier version, and how to let them expire."""
     if not size:
         return ""
     from coterie.sandbox.processes.limits import size_text
 
-    return f"{size_text(size)} of earlier runs stay until you decide: coterie disk free"
+    return f"{size_text(size)} from earlier runs is not subject to retention yet: coterie disk free"
 
 
-def _old_runs(held_up_by: str) -> str:
-    """Tells why old runs do not leave the clock."""
-    return f"they stay in the clock: {one_line(held_up_by)}" if held_up_by else ""
+def _old_runs(blocker: str) -> str:
+    return f"pruning is blocked: {one_line(blocker)}" if blocker else ""
 
 
 def _runs(counts: dict[str, Any]) -> str:
-    known = [name for name in ORDER if counts.get(name)]
-    return ", ".join(f"{counts[name]} {name}" for name in known)
+    statuses = [name for name in ORDER if counts.get(name)]
+    return ", ".join(f"{counts[name]} {name}" for name in statuses)
 
 
 def _task(task: str) -> str:

@@ -1,4 +1,4 @@
-"""`coterie task`: tasks for programs of one's own, from submitting them to their results."""
+"""`coterie task`: submit tasks to custom workers, claim them, and record their results."""
 
 import json
 import re
@@ -23,75 +23,79 @@ FOR_EVER: Final = float("inf")
 
 
 class Tag(click.ParamType[str, str]):
-    """A word by which tasks and workers find each other."""
+    """A tag that matches tasks to workers."""
 
     name = "tag"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Fails with a usage error for what is no tag."""
         if not re.fullmatch(TAG, value):
-            self.fail(f"{value!r} is no tag: letters, digits and . _ + : - and at most 64 of them", param, ctx)
+            self.fail(f"invalid tag {value!r}: use up to 64 letters, digits and . _ + : -", param, ctx)
         return value
 
 
 @click.group("task", cls=CommandGroup)
 def task() -> None:
-    """Submit tasks for programs of your own, and take them on any machine of the coterie."""
+    """Submit tasks to your own worker programs on any machine."""
 
 
 @task.command(epilog="""Example:  coterie task submit --name resize --tag images --input '{"file": "a.png"}'""")
 @daemon_options
-@click.option("--name", required=True, help="What is to be done, in words of your own.")
-@click.option("--tag", "tags", multiple=True, type=Tag(), help="Only for workers that name this tag; may repeat.")
+@click.option("--name", required=True, help="Name of the task.")
+@click.option("--tag", "tags", multiple=True, type=Tag(), help="Require a worker with this tag (repeatable).")
 @click.option(
     "--priority",
     default=3.0,
     show_default=True,
     type=click.FloatRange(0.0, 1000.0),
-    help="1 is urgent; waiting tasks rise.",
+    help="Lower is more urgent. Priority improves as a task waits.",
 )
-@click.option("--input", "given", default="null", metavar="JSON", help="The data for the worker; - is stdin.")
-@click.option("--retries", default=0, show_default=True, type=click.IntRange(0, 100), help="Tries after a failure.")
+@click.option("--input", "json_text", default="null", metavar="JSON", help="Input for the worker; use - for stdin.")
+@click.option(
+    "--retries", default=0, show_default=True, type=click.IntRange(0, 100), help="Number of retries after a failure."
+)
 @click.option(
     "--care",
     default="normal",
     show_default=True,
     type=click.Choice(["normal", "careful", "at-most-once"]),
-    help="careful: begin 1.5 s later, and hardly ever twice; at-most-once: fail if the worker is lost.",
+    help=(
+        "Execution guarantee. careful: start 1.5 s later, which makes duplicates very rare; at-most-once: fail "
+        "if the worker is lost."
+    ),
 )
-@click.option("--key", default="", help="The same key again gives the task that was submitted with it first.")
-@click.option("--wait", is_flag=True, help="Wait for the end, and print what the worker returned.")
+@click.option("--key", default="", help="Idempotency key: reusing it returns the original task.")
+@click.option("--wait", is_flag=True, help="Wait for the task to finish and print its output.")
 def submit(
     socket: Path | None,
     as_json: bool,
     name: str,
     tags: tuple[str, ...],
     priority: float,
-    given: str,
+    json_text: str,
     retries: int,
     care: str,
     key: str,
     wait: bool,
 ) -> int:
-    """Submit a task and print its id."""
+    """Submit a task and print its ID."""
     client = client_of(socket)
     request = {"name": name, "tags": tags, "priority": priority, "retries": retries, "care": care, "key": key}
-    document = client.submit_task({**request, "input": _json(given, "--input")})
+    document = client.submit_task({**request, "input": _json(json_text, "--input")})
     if not wait:
         print_json(document) if as_json else print(document["task"])
         return 0
     from coterie.client.worker_task import TaskFailed, WorkerTask
 
-    code, ended = 0, WorkerTask(client, document)
+    code, submitted = 0, WorkerTask(client, document)
     try:
-        ended.wait()
-    except TaskFailed as failed:
+        submitted.wait()
+    except TaskFailed as error:
         code = 1
-        say(str(failed))
+        say(str(error))
     if as_json:
-        print_json(ended.document)
+        print_json(submitted.document)
     elif code == 0:
-        give(_text(ended.output))
+        give(_text(submitted.output))
     return code
 
 
@@ -104,38 +108,38 @@ def submit(
     default=0.0,
     type=click.FloatRange(0.0),
     metavar="[SECONDS]",
-    help="Wait for a task, without a number for ever.",
+    help="Wait for a task; without SECONDS, wait indefinitely.",
 )
-@click.option("--tag", "tags", multiple=True, type=Tag(), help="Take tasks with this tag; may repeat.")
+@click.option("--tag", "tags", multiple=True, type=Tag(), help="Accept tasks with this tag (repeatable).")
 @click.option(
     "--lease",
     type=click.FloatRange(0.0, min_open=True),
     metavar="SECONDS",
-    help="Give the task to others so long after the last heartbeat, not when this script ends.",
+    help="Release the task this long after the last heartbeat, instead of when the calling script exits.",
 )
 def next_(socket: Path | None, as_json: bool, wait: float, tags: tuple[str, ...], lease: float | None) -> int:
-    """Take the next task, and print its id and its input.
+    """Claim the next task and print its ID and input.
 
-    The task is that of the script or shell that runs this command, and goes to another worker when that ends. Without
-    --tag it takes tasks that have no tags. The exit code is 75 if there is no task.
+    The task belongs to the calling script or shell, and is released to another worker when that process exits. Without
+    --tag, only untagged tasks are claimed. Exits with 75 if no task is available.
     """
     from coterie.client.worker_task import next_task
 
-    found = next_task(client_of(socket), tags, None if wait == FOR_EVER else wait, lease, for_parent=True)
+    claimed = next_task(client_of(socket), tags, None if wait == FOR_EVER else wait, lease, for_parent=True)
     if as_json:
-        print_json({"schema": "coterie.next-task/1", "task": None if found is None else found.document})
-    elif found is not None:
-        give(f"{found.id} {_text(found.input)}")
+        print_json({"schema": "coterie.next-task/1", "task": None if claimed is None else claimed.document})
+    elif claimed is not None:
+        give(f"{claimed.id} {_text(claimed.input)}")
     else:
-        say("there is no task for this worker now")
-    return EXIT_NONE if found is None else 0
+        say("no task is available for this worker")
+    return EXIT_NONE if claimed is None else 0
 
 
 @task.command(epilog="Example:  coterie task heartbeat 3kq0x7v2m9tb || exit")
 @daemon_options
 @text_argument("name", metavar="TASK")
 def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
-    """Tell that a task is still worked on; fails if it is no longer this worker's."""
+    """Renew the lease on a task. Fails if this worker no longer holds it."""
     document = client_of(socket).keep_task(name)
     if as_json:
         print_json(document)
@@ -144,10 +148,10 @@ def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
 @task.command(epilog="""Example:  coterie task complete 3kq0x7v2m9tb --output '{"pages": 12}'""")
 @daemon_options
 @text_argument("name", metavar="TASK")
-@click.option("--output", "given", default="null", metavar="JSON", help="What the task came to; - is stdin.")
-def complete(socket: Path | None, as_json: bool, name: str, given: str) -> None:
-    """Record the result of a task that this machine's worker has."""
-    document = client_of(socket).complete_task(name, _json(given, "--output"))
+@click.option("--output", "json_text", default="null", metavar="JSON", help="Result of the task; use - for stdin.")
+def complete(socket: Path | None, as_json: bool, name: str, json_text: str) -> None:
+    """Record the result of a task held by a worker on this machine."""
+    document = client_of(socket).complete_task(name, _json(json_text, "--output"))
     if as_json:
         print_json(document)
 
@@ -155,10 +159,10 @@ def complete(socket: Path | None, as_json: bool, name: str, given: str) -> None:
 @task.command(epilog="Example:  coterie task fail 3kq0x7v2m9tb --reason 'no such page'")
 @daemon_options
 @text_argument("name", metavar="TASK")
-@click.option("--reason", default="", help="Shown to whoever submitted the task.")
-@click.option("--retry", is_flag=True, help="Let another worker try.")
+@click.option("--reason", default="", help="Reason, shown to the submitter.")
+@click.option("--retry", is_flag=True, help="Let another worker retry the task.")
 def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool) -> None:
-    """Record that a task could not be done."""
+    """Mark a task as failed."""
     document = client_of(socket).fail_task(name, reason, retry)
     if as_json:
         print_json(document)
@@ -166,29 +170,31 @@ def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool
 
 @task.command("list", epilog="Example:  coterie task list --json | jq '.tasks[] | select(.status == \"failure\")'")
 @daemon_options
-@click.option("--limit", default=50, show_default=True, type=click.IntRange(1, 1000), help="The newest so many.")
+@click.option(
+    "--limit", default=50, show_default=True, type=click.IntRange(1, 1000), help="Maximum number of tasks to list."
+)
 def list_(socket: Path | None, as_json: bool, limit: int) -> None:
-    """List the tasks of the coterie, the newest first."""
+    """List the coterie's tasks, newest first."""
     document = client_of(socket).tasks(limit)
     if as_json:
         print_json(document)
         return
     if not document["tasks"]:
-        say("no task yet; submit one with: coterie task submit --name NAME --input JSON")
+        say("no tasks yet; submit one with: coterie task submit --name NAME --input JSON")
         return
     headings = ["status", "task", "name", "tags", "worker", "submitted"]
-    print_table(headings, [_row(each) for each in document["tasks"]], spare=["tags"])
+    print_table(headings, [_row(entry) for entry in document["tasks"]], spare=["tags"])
 
 
-def _row(each: "TaskDocument") -> list[str]:
-    worker = each["worker_name"] or ""
+def _row(entry: "TaskDocument") -> list[str]:
+    worker = entry["worker_name"] or ""
     return [
-        status_sign(each["status"]),
-        short_run(each["task"]),
-        each["name"],
-        ", ".join(each["tags"]),
+        status_sign(entry["status"]),
+        short_run(entry["task"]),
+        entry["name"],
+        ", ".join(entry["tags"]),
         worker,
-        age(each["submitted_at"]),
+        age(entry["submitted_at"]),
     ]
 
 
@@ -196,7 +202,7 @@ def _row(each: "TaskDocument") -> list[str]:
 @daemon_options
 @text_argument("name", metavar="TASK")
 def show(socket: Path | None, as_json: bool, name: str) -> None:
-    """Show one task with its input and output."""
+    """Show a task with its input and output."""
     document = client_of(socket).task(name)
     if as_json:
         print_json(document)
@@ -210,7 +216,7 @@ def show(socket: Path | None, as_json: bool, name: str) -> None:
             "worker": document["worker_name"] or "",
             "priority": _priority(document),
             "attempt": str(document["attempt"]),
-            "last try": document["setback"],
+            "last attempt": document["setback"],
             "reason": document["reason"],
             "input": _text(document["input"]),
             "output": _text(document["output"]) if document["status"] == "success" else "",
@@ -219,19 +225,19 @@ def show(socket: Path | None, as_json: bool, name: str) -> None:
 
 
 def _priority(task: "TaskDocument") -> str:
-    now, given = task["priority_now"], task["priority"]
-    return f"{given:g}" if now is None or now >= given else f"{given:g}, by waiting {now:g}"
+    current, initial = task["priority_now"], task["priority"]
+    return f"{initial:g}" if current is None or current >= initial else f"{initial:g}, now {current:g} after waiting"
 
 
 task.add_command(show, "status")
 
 
-@task.command(epilog="Example:  coterie task cancel 3kq0x7v2m9tb --reason 'not needed any more'")
+@task.command(epilog="Example:  coterie task cancel 3kq0x7v2m9tb --reason 'no longer needed'")
 @daemon_options
 @text_argument("name", metavar="TASK")
-@click.option("--reason", default="", help="Shown to the worker.")
+@click.option("--reason", default="", help="Reason, shown to the worker.")
 def cancel(socket: Path | None, as_json: bool, name: str, reason: str) -> None:
-    """End a task, whoever works on it; its worker learns that at the next heartbeat."""
+    """Cancel a task. Its worker is notified at its next heartbeat."""
     document = client_of(socket).cancel_task(name, reason)
     if as_json:
         print_json(document)
@@ -244,10 +250,10 @@ def _json(text: str, option: str) -> Any:
         return json.loads(text)
     except ValueError as error:
         raise UserError(
-            f"{option} is no JSON: {error}", f"""a text needs quotes of its own: {option} '"text"'"""
+            f"{option} is not valid JSON: {error}", f"""a JSON string needs double quotes: {option} '"text"'"""
         ) from None
 
 
 def _text(value: object) -> str:
-    """JSON on one line."""
+    """Format a value as compact JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))

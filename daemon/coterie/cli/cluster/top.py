@@ -1,4 +1,4 @@
-"""`coterie top`: the machines, what runs and what waits. At a terminal a live screen, else it is printed once."""
+"""`coterie top`: machines, running jobs and the queue. Live in a terminal, otherwise printed once."""
 
 import os
 import sys
@@ -12,17 +12,17 @@ from coterie.cli.options import client_of, daemon_options
 from coterie.cli.render.output import paint, print_json, print_table, show
 
 MACHINE_HEADINGS = ("machine", "state", "free", "runs")
-RUNNING_HEADINGS = ("running", "job", "run", "machine", "for", "step")
-QUEUE_HEADINGS = ("queue", "job", "run", "since", "why")
+RUNNING_HEADINGS = ("running", "job", "run", "machine", "time", "step")
+QUEUE_HEADINGS = ("queue", "job", "run", "submitted", "reason")
 
 
 @click.command("top", epilog="Example:  coterie top --json | jq '.queue | length'")
 @daemon_options
 def top(socket: Path | None, as_json: bool) -> None:
-    """Show the machines, what runs and what waits, live. Ctrl-C or q ends it.
+    """Show a live view of machines, running jobs and the queue.
 
-    With --json, and in a pipe, it is printed once. The newest 1,000 runs are looked at. Each machine
-    shows the steps of its own jobs.
+    Press q or Ctrl-C to quit. With --json or in a pipe, prints once and exits. Covers the newest 1,000 runs. The
+    current step is shown only for jobs on this machine.
     """
     client = client_of(socket)
     if not as_json and sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
@@ -30,15 +30,15 @@ def top(socket: Path | None, as_json: bool) -> None:
 
         watch_coterie_live(client)
         return
-    picture = overview(client, client.runs(RUNS_MAX)["runs"])
+    document = overview(client, client.runs(RUNS_MAX)["runs"])
     if as_json:
-        print_json(picture)
+        print_json(document)
     else:
-        _print(picture)
+        _print(document)
 
 
-def _print(picture: TopDocument) -> None:
-    show(f"{paint(picture['coterie'], 'bold')}: {headline(picture)}")
+def _print(document: TopDocument) -> None:
+    show(f"{paint(document['coterie'], 'bold')}: {headline(document)}")
     machines = [
         [
             machine["name"],
@@ -46,12 +46,12 @@ def _print(picture: TopDocument) -> None:
             f"{machine['free']}/{machine['slots']}",
             str(machine["running"]),
         ]
-        for machine in picture["machines"]
+        for machine in document["machines"]
     ]
     tables = (
         (MACHINE_HEADINGS, machines),
-        (RUNNING_HEADINGS, running_rows(picture)),
-        (QUEUE_HEADINGS, queue_rows(picture)),
+        (RUNNING_HEADINGS, running_rows(document)),
+        (QUEUE_HEADINGS, queue_rows(document)),
     )
     for headings, rows in tables:
         if rows:

@@ -1,4 +1,4 @@
-"""The document of `coterie top`, and the rows that its printed and live forms share."""
+"""The `coterie top` document, and the rows shared by its static and live views."""
 
 from collections.abc import Iterable
 from typing import Literal, TypedDict
@@ -11,7 +11,7 @@ from coterie.formats.documents import ExecutionDocument, JobDocument, MemberDocu
 
 GOING_ON = frozenset({"queued", "running"})
 RUNS_MAX = 1000
-"""The number of newest runs that are looked at."""
+"""How many of the newest runs are included."""
 EXECUTIONS_MAX = 100
 PRESENT = frozenset({"self", "alive"})
 
@@ -31,7 +31,7 @@ class TopMachineDocument(TypedDict):
 
 
 class TopJobDocument(TypedDict):
-    """A running or queued job. `asks` is true while it waits for approval."""
+    """A running or queued job. `asks` is true while it is waiting for approval."""
 
     run: str
     workflow: str
@@ -64,10 +64,10 @@ class TopDocument(TypedDict):
 
 
 def overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
-    """The coterie as it is now (coterie.top/1). `runs` are those that may go on; their jobs are told one by one.
+    """Build the coterie.top/1 document from the jobs of the active runs in `runs`.
 
-    In `queue` is what could begin at once, what comes next first, and what waits for an approval. Jobs that wait for
-    other jobs are counted in `waiting`.
+    `queue` lists the jobs that are ready to start or waiting for approval, in scheduling order. Jobs that wait for
+    other jobs are only counted, in `waiting`.
     """
     members = client.members()
     names = peer_names(members)
@@ -76,17 +76,19 @@ def overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
     queue = [job for job in jobs if job["status"] == "queued" or job["asks"]]
     busy = [job["peer"] for job in running]
     machines = [_machine(member, names, busy.count(member["peer"])) for member in members["members"]]
-    present = [machine for machine in machines if machine["state"] in PRESENT]
+    online = [machine for machine in machines if machine["state"] in PRESENT]
     return {
         "schema": "coterie.top/1",
         "coterie": client.status()["coterie_name"],
-        "slots": sum(machine["slots"] for machine in present),
-        "free": sum(machine["free"] for machine in present),
+        "slots": sum(machine["slots"] for machine in online),
+        "free": sum(machine["free"] for machine in online),
         "machines": machines,
         "running": sorted(running, key=lambda job: str(job["started_at"])),
         "queue": sorted(queue, key=lambda job: (-(job["priority"] or 0.0), job["submitted_at"])),
         "waiting": sum(job["status"] == "waiting" and not job["asks"] for job in jobs),
-        "executions": [each for each in executions_of(client, EXECUTIONS_MAX) if each["status"] == "running"],
+        "executions": [
+            execution for execution in executions_of(client, EXECUTIONS_MAX) if execution["status"] == "running"
+        ],
     }
 
 
@@ -123,36 +125,43 @@ def _job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> TopJobDoc
     }
 
 
-def headline(picture: TopDocument) -> str:
-    """The first line: machines, slots and jobs in numbers."""
-    machines = picture["machines"]
-    here = sum(machine["state"] in PRESENT for machine in machines)
-    gone = f" ({here} here)" if here < len(machines) else ""
-    told = [
-        f"{count(len(machines), 'machine')}{gone}",
-        f"{picture['free']:,} of {count(picture['slots'], 'slot')} free",
-        f"{len(picture['running']):,} running",
-        f"{len(picture['queue']):,} queued",
-        *([f"{picture['waiting']:,} waiting for other jobs"] if picture["waiting"] else []),
+def headline(document: TopDocument) -> str:
+    """Summarize the numbers of machines, slots and jobs."""
+    machines = document["machines"]
+    online = sum(machine["state"] in PRESENT for machine in machines)
+    online_note = f" ({online} online)" if online < len(machines) else ""
+    parts = [
+        f"{count(len(machines), 'machine')}{online_note}",
+        f"{document['free']:,} of {count(document['slots'], 'slot')} free",
+        f"{len(document['running']):,} running",
+        f"{len(document['queue']):,} queued",
+        *([f"{document['waiting']:,} waiting for other jobs"] if document["waiting"] else []),
     ]
-    return ", ".join(told)
+    return ", ".join(parts)
 
 
-def running_rows(picture: TopDocument) -> list[list[str]]:
-    """The jobs that run, and the executions of this machine, by RUNNING_HEADINGS."""
+def running_rows(document: TopDocument) -> list[list[str]]:
+    """Return the running jobs and this machine's executions as rows for RUNNING_HEADINGS."""
     jobs = [
         [job["workflow"], job["job"], short_run(job["run"]), job["machine"], ran_for(job), job["step"] or ""]
-        for job in picture["running"]
+        for job in document["running"]
     ]
     return jobs + [
-        [each["workflow"], "", short_run(each["id"]), "here", ran_for(each), steps_done(each["counts"])]
-        for each in picture["executions"]
+        [
+            execution["workflow"],
+            "",
+            short_run(execution["id"]),
+            "local",
+            ran_for(execution),
+            steps_done(execution["counts"]),
+        ]
+        for execution in document["executions"]
     ]
 
 
-def queue_rows(picture: TopDocument) -> list[list[str]]:
-    """The jobs that wait, by QUEUE_HEADINGS."""
+def queue_rows(document: TopDocument) -> list[list[str]]:
+    """Return the queued jobs as rows for QUEUE_HEADINGS."""
     return [
         [job["workflow"], job["job"], short_run(job["run"]), age(job["submitted_at"]), job["reason"]]
-        for job in picture["queue"]
+        for job in document["queue"]
     ]

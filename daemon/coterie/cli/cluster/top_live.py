@@ -1,4 +1,4 @@
-"""The live screen of `coterie top`."""
+"""The live view of `coterie top`."""
 
 import os
 import sys
@@ -13,6 +13,7 @@ from time import monotonic
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
+from coterie.cli.cluster.peer import MEMBER_STATE_LABELS
 from coterie.cli.cluster.top_document import (
     GOING_ON,
     PRESENT,
@@ -31,19 +32,19 @@ from coterie.client.calls.client import Client
 from coterie.formats.documents import RunDocument
 
 LOOK_S = 0.5
-"""The machines are asked for so often at most, however much happens."""
+"""The minimum interval between member queries, regardless of the event rate."""
 MACHINE_CHARS_MAX = 32
 GAP = 2
 WIDE = 120
-"""Narrower screens do without the ids of runs."""
+"""Run IDs are omitted on narrower screens."""
 RUN_COLUMN = 2
-NAMES = 4  # a workflow, a job and a machine have a quarter of the width each at most
+NAMES = 4  # workflow, job and machine names each get at most a quarter of the width
 QUIT = frozenset({b"q", b"Q", b""})
 STATES = {"suspect": ("?", "yellow"), "gone": ("✗", "red"), "unknown": ("·", "bright_black")}
 
 
 class CoterieFollower:
-    """The runs that go on, kept up to date by a thread that dies with the command."""
+    """The active runs, kept up to date by a daemon thread."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -53,20 +54,22 @@ class CoterieFollower:
         self._changes.read(self._follow)
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, list[RunDocument]]:
-        """(version, runs) once there is a later version, or after `timeout_s`. Raises what ended the news."""
+        """Return (version, runs) once the version exceeds `seen`, or after `timeout_s`.
+
+        Raise the error that ended the event stream, if any.
+        """
         version, error = self._changes.after(seen, timeout_s)
         if error is not None:
             raise error
         return version, self._changes.look(lambda: list(self._runs.values()))
 
     def leave(self) -> None:
-        """Somebody has seen enough."""
         self.is_left = True
         self._changes.change()
 
     def _follow(self) -> None:
         events = self._client.events()
-        next(events, None)  # from here on no change is missed
+        next(events, None)  # once subscribed, no change can be missed
         self._changes.change(partial(self._now, self._client.runs(RUNS_MAX)["runs"]))
         for event, document in events:
             if event == "run":
@@ -83,31 +86,31 @@ class CoterieFollower:
 
 
 def watch_coterie_live(client: Client) -> None:
-    """Draws the coterie until somebody types q. Raises what ended the news."""
+    """Show the live view until the user presses q. Raise any error from the event stream."""
     console = Console()
     follower = CoterieFollower(client)
-    looked_at = float("-inf")
+    refreshed_at = float("-inf")
 
-    def look(seen: int) -> tuple[int, RenderableType | None, bool | None]:
-        nonlocal looked_at
+    def next_frame(seen: int) -> tuple[int, RenderableType | None, bool | None]:
+        nonlocal refreshed_at
         seen, runs = follower.after(seen, TICK_S)
-        if follower.is_left or monotonic() - looked_at < LOOK_S:
+        if follower.is_left or monotonic() - refreshed_at < LOOK_S:
             return seen, None, follower.is_left or None
-        looked_at = monotonic()
+        refreshed_at = monotonic()
         return seen, screen(text_alone(overview(client, runs)), console.width, console.height), None
 
     with _keys(follower):
-        draw(console, look, screen=True)
+        draw(console, next_frame, screen=True)
 
 
 @contextmanager
 def _keys(follower: CoterieFollower) -> Generator[None]:
-    """Has single keys heard, where a terminal has some."""
+    """Read unbuffered keys and stop the follower on q, if stdin is a terminal."""
     if not sys.stdin.isatty():
         yield
         return
     terminal = sys.stdin.fileno()
-    before = termios.tcgetattr(terminal)
+    saved_mode = termios.tcgetattr(terminal)
 
     def listen() -> None:
         while os.read(terminal, 1) not in QUIT:
@@ -119,56 +122,60 @@ def _keys(follower: CoterieFollower) -> Generator[None]:
         threading.Thread(target=listen, daemon=True).start()
         yield
     finally:
-        termios.tcsetattr(terminal, termios.TCSADRAIN, before)
+        termios.tcsetattr(terminal, termios.TCSADRAIN, saved_mode)
 
 
-def screen(picture: TopDocument, width: int, height: int) -> RenderableType:
-    """The picture in `height` lines at most; where there is more, each part has its share of them."""
-    cells = _machine_cells(picture["machines"])
-    beside = max(width // (max((cell.cell_len for cell in cells.values()), default=0) + GAP), 1)
-    running, queue = running_rows(picture), queue_rows(picture)
-    parts = [-(-len(cells) // beside), len(running), len(queue)]
-    room = height - 1 - sum(2 for part in parts if part)  # the headline, and above each part a blank line and a heading
-    shown = shares(parts, max(room, 0))
-    title = Text.assemble((one_line(picture["coterie"]), "bold"), "  ", headline(picture))
+def screen(document: TopDocument, width: int, height: int) -> RenderableType:
+    """Render the view in at most `height` lines, dividing them among the sections if they do not all fit."""
+    cells = _machine_cells(document["machines"])
+    per_row = max(width // (max((cell.cell_len for cell in cells.values()), default=0) + GAP), 1)
+    running, queue = running_rows(document), queue_rows(document)
+    parts = [-(-len(cells) // per_row), len(running), len(queue)]
+    available = height - 1 - sum(2 for part in parts if part)  # the headline, plus two lines per section
+    shown = shares(parts, max(available, 0))
+    title = Text.assemble((one_line(document["coterie"]), "bold"), "  ", headline(document))
     title.no_wrap, title.overflow = True, "ellipsis"
     lines: list[RenderableType] = [title]
     if shown[0]:
-        chosen = _busiest(picture["machines"], shown[0] * beside)
-        row = [cells[machine["peer"]] for machine in chosen]
+        machines = _busiest(document["machines"], shown[0] * per_row)
+        row = [cells[machine["peer"]] for machine in machines]
         lines += ["", _heading("machines", len(cells), len(row), "machines")]
-        lines += [_joined(row[at : at + beside]) for at in range(0, len(row), beside)]
+        lines += [_joined(row[start : start + per_row]) for start in range(0, len(row), per_row)]
     for name, rows, rows_max in (("running", running, shown[1]), ("queue", queue, shown[2])):
         if rows_max:
             lines += ["", _heading(name, len(rows), rows_max, "jobs"), *_job_lines(rows[:rows_max], width)]
     return Group(*lines)
 
 
-def shares(wanted: Sequence[int], room: int) -> list[int]:
-    """Divides `room`: who wants less than an equal share gets that, and the others share what is left."""
-    given = [0] * len(wanted)
-    for place, index in enumerate(sorted(range(len(wanted)), key=wanted.__getitem__)):
-        given[index] = min(wanted[index], room // (len(wanted) - place))
-        room -= given[index]
-    return given
+def shares(requested: Sequence[int], available: int) -> list[int]:
+    """Divide `available` lines fairly: small requests are met in full, and the others share the remainder."""
+    allocated = [0] * len(requested)
+    for rank, index in enumerate(sorted(range(len(requested)), key=requested.__getitem__)):
+        allocated[index] = min(requested[index], available // (len(requested) - rank))
+        available -= allocated[index]
+    return allocated
 
 
-def _heading(name: str, there: int, shown: int, what: str) -> Text:
-    told = f"  {shown:,} of {there:,} {what}" if shown < there else ""
-    return Text(name.upper() + told, "bright_black", no_wrap=True, overflow="ellipsis")
+def _heading(name: str, total: int, shown: int, noun: str) -> Text:
+    suffix = f"  {shown:,} of {total:,} {noun}" if shown < total else ""
+    return Text(name.upper() + suffix, "bright_black", no_wrap=True, overflow="ellipsis")
 
 
-def _busiest(machines: Sequence[TopMachineDocument], places: int) -> list[TopMachineDocument]:
-    """The busiest machines that there are places for, by name: so each keeps its place while its jobs come and go."""
-    by_use = sorted(machines, key=lambda each: (each["state"] not in PRESENT, -each["running"], each["name"]))
-    return sorted(by_use[:places], key=lambda each: (each["state"] not in PRESENT, each["name"]))
+def _busiest(machines: Sequence[TopMachineDocument], limit: int) -> list[TopMachineDocument]:
+    """Return the `limit` busiest machines, sorted by name so that their positions stay stable."""
+    by_use = sorted(
+        machines, key=lambda machine: (machine["state"] not in PRESENT, -machine["running"], machine["name"])
+    )
+    return sorted(by_use[:limit], key=lambda machine: (machine["state"] not in PRESENT, machine["name"]))
 
 
 def _machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, Text]:
-    """Draws each machine, by its id; all take the same room."""
-    names = [cut(one_line(each["name"]), MACHINE_CHARS_MAX) for each in machines]
+    """Render an equally wide cell for each machine, keyed by peer ID."""
+    names = [cut(one_line(machine["name"]), MACHINE_CHARS_MAX) for machine in machines]
     widest = max(map(visible_width, names), default=0)
-    return {each["peer"]: _machine(each, padded(name, widest)) for each, name in zip(machines, names, strict=True)}
+    return {
+        machine["peer"]: _machine(machine, padded(name, widest)) for machine, name in zip(machines, names, strict=True)
+    }
 
 
 def _joined(cells: Sequence[Text]) -> Text:
@@ -179,21 +186,21 @@ def _joined(cells: Sequence[Text]) -> Text:
 
 def _machine(machine: TopMachineDocument, name: str) -> Text:
     state = machine["state"]
-    sign, colour = STATES.get(state, ("●", "cyan") if machine["running"] else ("○", "green"))
-    told = f"{machine['free']}/{machine['slots']} free" if state in PRESENT else state
-    told = "draining" if machine.get("draining") and state in PRESENT else told
-    return Text.assemble((f"{sign} ", colour), name, (f"  {told:<8}", colour))
+    symbol, color = STATES.get(state, ("●", "cyan") if machine["running"] else ("○", "green"))
+    label = f"{machine['free']}/{machine['slots']} free" if state in PRESENT else MEMBER_STATE_LABELS.get(state, state)
+    label = "draining" if machine.get("draining") and state in PRESENT else label
+    return Text.assemble((f"{symbol} ", color), name, (f"  {label:<8}", color))
 
 
 def _job_lines(rows: Sequence[Sequence[str]], width: int) -> list[Text]:
-    """Makes a line for each job. Names have a share of the width at most, and the sentence at the end has the rest."""
+    """Render one line per job. Names are truncated to a share of the width, and the last column gets the rest."""
     if width < WIDE:
         rows = [[*row[:RUN_COLUMN], *row[RUN_COLUMN + 1 :]] for row in rows]
-    *names, told = zip(*rows, strict=True)
+    *names, notes = zip(*rows, strict=True)
     columns = [[cut(one_line(cell), max(width // NAMES, 1)) for cell in column] for column in names]
     widths = [max(map(visible_width, column)) for column in columns]
     lines = [
         Text("  ".join(map(padded, cells, widths)), no_wrap=True, overflow="ellipsis")
         for cells in zip(*columns, strict=True)
     ]
-    return [line.append(f"  {one_line(text)}", "bright_black") for line, text in zip(lines, told, strict=True)]
+    return [line.append(f"  {one_line(text)}", "bright_black") for line, text in zip(lines, notes, strict=True)]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coterie.settings.settings import Settings
 
 INTERVAL_MIN: Final = 10.0
-THERE: Final = {"yes": "yes", "disabled": "no", "unknown": "not told"}
+THERE: Final = {"yes": "yes", "disabled": "no", "unknown": "unknown"}
 
 
 @click.command(
@@ -33,18 +33,20 @@ Example:   coterie github discover --owner acme --owner https://git.example.org/
     "owners",
     multiple=True,
     metavar="NAME",
-    help="A user or organisation: acme, codeberg.org/acme, https://git.example.org/acme; repeatable"
-    "  [default: those in the setting github, else you]",
+    help=(
+        "User or organization (repeatable): acme, codeberg.org/acme, https://git.example.org/acme  [default: the "
+        "owners in the github setting, else your account]"
+    ),
 )
-@click.option("--once/--watch", default=True, help="Look once, or go on and tell what is new  [default: once]")
+@click.option("--once/--watch", default=True, help="Scan once, or keep polling and report changes  [default: once]")
 @click.option(
     "--interval",
     type=click.FloatRange(INTERVAL_MIN, 86_400),
     metavar="SECONDS",
-    help="The time between two looks  [default: that of the setting github]",
+    help="Polling interval  [default: from the github setting]",
 )
-@click.option("--disable-on-github", is_flag=True, help="Make the host leave alone what is allowed here. Asks first.")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
+@click.option("--disable-on-github", is_flag=True, help="Disable allowed workflows on their forge, after confirmation.")
+@click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
 @config_option
 def discover(
     as_json: bool,
@@ -55,27 +57,27 @@ def discover(
     yes: bool,
     config: Path | None,
 ) -> int:
-    """Find the tagged workflows in all repositories of some owners.
+    """Find tagged workflows in the owners' repositories.
 
-    Says where each runs, whether this machine allows it (`allow` in the setting `policy`), and whether GitHub, Gitea or
-    Forgejo runs it as well. Starts nothing, and needs no daemon.
+    Shows where each workflow is tagged to run, whether this machine allows it (`allow` in the `policy` setting), and
+    whether GitHub, Gitea or Forgejo also runs it. Starts no runs and does not need a daemon.
 
-    The token is that of GH_TOKEN or GITHUB_TOKEN, else of `gh auth token`. See docs/github.md for other hosts.
+    The token is read from GH_TOKEN, GITHUB_TOKEN or `gh auth token`. See docs/github.md for other hosts.
     """
     import trio
 
     from coterie.settings.settings import load_settings
 
     if not once and disable_on_github:
-        refuse_options(["disable_on_github"], "a single look")
+        refuse_options(["disable_on_github"], "--once")
     if yes and not disable_on_github:
         refuse_options(["yes"], "--disable-on-github")
     settings = load_settings(config)
-    shown = partial(_show, as_json=as_json, switches=disable_on_github, asks=not yes)
-    return trio.run(_discover, settings, owners, None if once else interval or settings.github.interval_s, shown)
+    report = partial(_show, as_json=as_json, disable=disable_on_github, confirm=not yes)
+    return trio.run(_discover, settings, owners, None if once else interval or settings.github.interval_s, report)
 
 
-async def _discover(settings: "Settings", names: Sequence[str], interval: float | None, shown: Any) -> int:
+async def _discover(settings: "Settings", names: Sequence[str], interval: float | None, report: Any) -> int:
     import trio
 
     from coterie.forge.api import http_client
@@ -88,18 +90,18 @@ async def _discover(settings: "Settings", names: Sequence[str], interval: float 
         owners = owners or [await own_account(os.environ, http)]
         survey = Survey(owners, settings.policy.allow, os.environ, http, floor=0.0 if interval is None else FLOOR)
         await survey.look()
-        await shown(survey)
+        await report(survey)
         while interval is not None:
             await trio.sleep(max(interval, INTERVAL_MIN))
-            before = [str(account.problem) for account in survey.accounts]
-            if await survey.look() or [str(account.problem) for account in survey.accounts] != before:
-                await shown(survey)
+            previous = [str(account.problem) for account in survey.accounts]
+            if await survey.look() or [str(account.problem) for account in survey.accounts] != previous:
+                await report(survey)
     return next((account.problem.exit_code for account in survey.accounts if account.problem), 0)
 
 
-async def _show(survey: "Survey", as_json: bool, switches: bool, asks: bool) -> None:
-    if switches:
-        await _disable(survey, asks)
+async def _show(survey: "Survey", as_json: bool, disable: bool, confirm: bool) -> None:
+    if disable:
+        await _disable(survey, confirm)
     if as_json:
         print_json(_document(survey))
         return
@@ -107,32 +109,37 @@ async def _show(survey: "Survey", as_json: bool, switches: bool, asks: bool) -> 
     if survey.workflows:
         _print_workflows(survey.workflows)
     elif not any(account.problem for account in survey.accounts):
-        say("no workflow has a tag: see `coterie workflow tags --help`")
+        say("no tagged workflows found; see `coterie workflow tags --help`")
 
 
-def _print_workflows(found: Sequence["Surveyed"]) -> None:
+def _print_workflows(workflows: Sequence["Surveyed"]) -> None:
     from coterie.cli.workflow.tags import ROUTES
     from coterie_protocols.workflow.tags import BROKEN
 
     rows = []
-    for each in found:
-        tags, is_broken = each.workflow.tags, each.workflow.tags.why == BROKEN
-        there = paint("yes, twice", "yellow") if each.runs_twice else THERE[each.there]
+    for entry in workflows:
+        tags, is_broken = entry.workflow.tags, entry.workflow.tags.why == BROKEN
+        on_forge = paint("yes, twice", "yellow") if entry.runs_twice else THERE[entry.there]
         rows.append(
             [
-                each.repository,
-                each.workflow.path.rpartition("/")[2],
+                entry.repository,
+                entry.workflow.path.rpartition("/")[2],
                 "nowhere" if is_broken else ROUTES[tags.route],
                 ", ".join(f"{tag.name} (line {tag.line})" for tag in tags.tags),
-                ("yes" if each.allowed else "no") if each.is_for_us else "",
-                there if each.is_for_us else "",
+                ("yes" if entry.allowed else "no") if entry.is_for_us else "",
+                on_forge if entry.is_for_us else "",
             ]
         )
-    print_table(["repository", "workflow", "tagged to run", "tags", "allowed here", "runs there"], rows, spare=["tags"])
-    if twice := [each for each in found if each.runs_twice]:
-        say(f"{len(twice)} run here and at their host, so twice: coterie github discover --disable-on-github")
-    if closed := [each for each in found if each.is_for_us and not each.allowed]:
-        say(f"{len(closed)} do not start here: `allow` in the setting `policy` names no {closed[0].repository.lower()}")
+    print_table(
+        ["repository", "workflow", "tagged to run", "tags", "allowed here", "runs on forge"], rows, spare=["tags"]
+    )
+    if duplicated := [entry for entry in workflows if entry.runs_twice]:
+        say(f"{len(duplicated)} run both here and on their forge; to fix: coterie github discover --disable-on-github")
+    if denied := [entry for entry in workflows if entry.is_for_us and not entry.allowed]:
+        say(
+            f"{len(denied)} will not start here: `allow` in the `policy` setting does not list "
+            f"{denied[0].repository.lower()}"
+        )
 
 
 def _print_problems(survey: "Survey") -> None:
@@ -143,41 +150,50 @@ def _print_problems(survey: "Survey") -> None:
             print_error(account.problem, as_json=False)
         for text in _problems(account):
             say(f"{paint('warning:', 'yellow', sys.stderr)} {text}")
-    for each in survey.workflows:
-        for problem in each.workflow.tags.warnings():
-            say(problem_line(f"{each.repository}/{each.workflow.path}", problem))
+    for entry in survey.workflows:
+        for problem in entry.workflow.tags.warnings():
+            say(problem_line(f"{entry.repository}/{entry.workflow.path}", problem))
 
 
 def _problems(account: "Account") -> list[str]:
-    """Names what could not be seen of an owner that was found."""
+    """List the problems found while scanning an owner's repositories."""
     scanner = account.scanner
     if scanner is None:
         return []
-    listed = [
-        f"{account.owner.host.name}/{found.repository.full_name}: {found.problem}"
-        for found in scanner.found.values()
-        if found.problem
+    warnings = [
+        f"{account.owner.host.name}/{result.repository.full_name}: {result.problem}"
+        for result in scanner.found.values()
+        if result.problem
     ]
     if scanner.unreadable:
-        listed.append(f"{account.owner}: {scanner.unreadable} repositories cannot be shown")
-    return listed if scanner.api.token else [*listed, f"{account.owner}: without a token only public repositories show"]
+        warnings.append(f"{account.owner}: {scanner.unreadable} repositories could not be read")
+    return (
+        warnings
+        if scanner.api.token
+        else [*warnings, f"{account.owner}: no token, so only public repositories are visible"]
+    )
 
 
-async def _disable(survey: "Survey", asks: bool) -> None:
-    """Disables at their hosts what runs twice. Raises UserError where nobody can be asked."""
-    twice = [each for each in survey.workflows if each.runs_twice]
-    if not twice:
-        say("nothing that is allowed here runs at its host too")
+async def _disable(survey: "Survey", confirm: bool) -> None:
+    """Disable, on their forge, the workflows that run twice.
+
+    Raise UserError if confirmation is required and stdin is not a terminal.
+    """
+    duplicated = [entry for entry in survey.workflows if entry.runs_twice]
+    if not duplicated:
+        say("no allowed workflow also runs on its forge")
         return
-    for each in twice:
-        say(f"{each.repository}: {each.workflow.path}")
-    if asks and not sys.stdin.isatty():
-        raise UserError(f"{len(twice)} workflows would be disabled at their host", "repeat with --yes if that is meant")
-    if asks and not click.confirm("Disable them there, so that they run here alone?", err=True):
+    for entry in duplicated:
+        say(f"{entry.repository}: {entry.workflow.path}")
+    if confirm and not sys.stdin.isatty():
+        raise UserError(
+            f"disabling {len(duplicated)} workflows on their forge requires confirmation", "pass --yes to confirm"
+        )
+    if confirm and not click.confirm("Disable them on the forge, so that they run only here?", err=True):
         say("nothing was disabled")
         return
-    for each in twice:
-        await survey.disable_there(each)
+    for entry in duplicated:
+        await survey.disable_there(entry)
 
 
 def _document(survey: "Survey") -> dict[str, object]:
@@ -196,14 +212,14 @@ def _document(survey: "Survey") -> dict[str, object]:
         ],
         "workflows": [
             {
-                "repository": each.repository,
-                "path": each.workflow.path,
-                "branch": each.branch,
-                "commit": each.commit,
-                "allowed": each.allowed,
-                "runs_there": each.there,
+                "repository": entry.repository,
+                "path": entry.workflow.path,
+                "branch": entry.branch,
+                "commit": entry.commit,
+                "allowed": entry.allowed,
+                "runs_there": entry.there,
             }
-            | tags_to_json(each.workflow.tags)
-            for each in survey.workflows
+            | tags_to_json(entry.workflow.tags)
+            for entry in survey.workflows
         ],
     }

@@ -1,4 +1,4 @@
-"""`coterie github`: the list of its commands, which are in the files beside this one."""
+"""The command table of `coterie github`. The commands are in the sibling modules."""
 
 import click
 
@@ -6,13 +6,13 @@ from coterie.cli.lazy import LazyGroup
 
 COMMANDS = {
     "Workflows": {
-        "discover": ("coterie.cli.forge.discover:discover", "Find the tagged workflows in all repositories."),
-        "status": ("coterie.cli.forge.status:status", "Show who looks after repositories, when next, and problems."),
+        "discover": ("coterie.cli.forge.discover:discover", "Find tagged workflows in the owners' repositories."),
+        "status": ("coterie.cli.forge.status:status", "Show the polling status of owners and repositories."),
     },
     "Runners": {
-        "runners": ("coterie.cli.forge.runners:runners", "Run jobs that wait at GitHub itself on this machine."),
+        "runners": ("coterie.cli.forge.runners:runners", "Provide self-hosted runners on this machine."),
     },
-    "From earlier tools": {
+    "Compatibility with earlier tools": {
         "p2p-discover": (
             "coterie.p2p.github_commands:p2p_discover",
             "Hand the tagged workflows of repositories to workers.",
@@ -25,10 +25,11 @@ COMMANDS = {
 }
 
 
-@click.group("github", cls=LazyGroup, where=COMMANDS)
+@click.group("github", cls=LazyGroup, sections=COMMANDS)
 def github() -> None:
-    """Run tagged workflows of repositories on GitHub, Gitea and Forgejo, and the jobs that wait there.
+    """Run workflows and queued jobs from GitHub, Gitea and Forgejo.
 
-    The setting `github` names their owners, and `allow` in the setting `policy` those whose workflows start here by
-    themselves. `coterie workflow tags` says what the tags of a file mean.
+    The `github` setting lists the owners whose repositories are polled. `allow` in the `policy` setting lists the
+    repositories whose tagged workflows start automatically. Use `coterie workflow tags` to see how a file's tags are
+    interpreted.
     """

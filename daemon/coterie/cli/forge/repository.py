@@ -1,4 +1,4 @@
-"""`coterie repository`: git directories that are watched."""
+"""`coterie repository`: watch local git repositories."""
 
 from pathlib import Path
 
@@ -14,27 +14,30 @@ from coterie.formats.documents import RepositoryDocument
 
 @click.group("repository", cls=CommandGroup)
 def repository() -> None:
-    """Watch git directories, and run the workflows of each pushed commit.
+    """Watch git repositories and run their workflows on push.
 
-    A new commit on a branch, or a new tag, starts the `push` workflows in its `.github/workflows` whose filters let it
-    through. Schedules and what else starts by itself are taken from the default branch, and follow it.
+    A new commit or tag starts the `push` workflows in `.github/workflows` whose filters match. Schedules and other
+    automatic triggers are read from the default branch and updated when it changes.
     """
 
 
 @repository.command(
     "watch",
     cls=AdvisedCommand,
-    advice=("DIRECTORY is all that it takes", "a branch is --branch PATTERN"),
+    advice=("expected only a DIRECTORY", "use --branch PATTERN to select branches"),
     epilog="Example:  coterie repository watch /srv/git/app.git --branch main --branch 'v*'",
 )
 @daemon_options
 @click.argument("directory", type=click.Path(path_type=Path))
-@click.option("--branch", "branches", multiple=True, metavar="PATTERN", help="Branches that count; may repeat.")
-@click.option("--name", default="", help="OWNER/NAME of the repository  [default: that of its origin, or its folder]")
+@click.option(
+    "--branch", "branches", multiple=True, metavar="PATTERN", help="Watch only matching branches (repeatable)."
+)
+@click.option("--name", default="", help="OWNER/NAME of the repository  [default: from its origin or directory name]")
 def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[str, ...], name: str) -> None:
-    """Watch the git DIRECTORY, bare or with a work tree, on the daemon's machine.
+    """Watch the git repository in DIRECTORY on the daemon's machine.
 
-    What is there already starts nothing. Commits count, never what a work tree holds beside them.
+    The repository can be bare or have a working tree. Only new commits start runs; existing commits and uncommitted
+    changes are ignored.
     """
     request = {"directory": str(directory.absolute()), "branches": branches, "name": name}
     client = client_of(socket)
@@ -43,7 +46,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
         print_json(document)
         return
     give(document["repository"])
-    say(f"its default branch is {document['default_branch'] or 'not there yet'}; see: coterie workflow registered")
+    say(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
     _say_what_pushes_read(client, document)
 
 
@@ -52,28 +55,28 @@ def _say_what_pushes_read(client: Client, repository: RepositoryDocument) -> Non
 
     names = repository.get("bound_names", ())
     secrets = readable(client.kept_values("secret")["values"], names)
-    ruled = {each["name"] for each in readable(ruled_environments(client), names)}
-    guarded = sorted({each["name"] for each in secrets if each["environment"] in ruled})
-    free = [each for each in secrets if each["environment"] not in ruled]
-    own = sorted({each["name"] for each in free if each.get("repository")})
-    others = sorted({each["name"] for each in free if not each.get("repository")} - {*own})
+    protected_environments = {entry["name"] for entry in readable(ruled_environments(client), names)}
+    protected = sorted({entry["name"] for entry in secrets if entry["environment"] in protected_environments})
+    unprotected = [entry for entry in secrets if entry["environment"] not in protected_environments]
+    scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})
+    unscoped = sorted({entry["name"] for entry in unprotected if not entry.get("repository")} - {*scoped})
     if not secrets:
-        say("whoever can push there can read no secret that is kept here")
+        say("pushes to this repository cannot read any secrets stored on this machine")
         return
-    say("whoever can push there can read these secrets:")
-    if own:
-        say(f"  its own: {', '.join(own)}")
-    if others:
-        say(f"  open to all repositories: {', '.join(others)}; see: coterie secret set --help")
-    if guarded:
-        say(f"  by the rules of their environments: {', '.join(guarded)}; see: coterie environment list")
+    say("anyone who can push to this repository can read these secrets:")
+    if scoped:
+        say(f"  set for this repository: {', '.join(scoped)}")
+    if unscoped:
+        say(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
+    if protected:
+        say(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
 
 
 @repository.command("unwatch", epilog="Example:  coterie repository unwatch /srv/git/app.git")
 @daemon_options
 @click.argument("directory", type=click.Path(path_type=Path))
 def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
-    """Stop watching the git DIRECTORY, and unregister its workflows."""
+    """Stop watching the repository in DIRECTORY and unregister its workflows."""
     document = client_of(socket).unwatch_repository(str(directory.absolute()))
     if as_json:
         print_json(document)
@@ -84,24 +87,24 @@ def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
 @repository.command("list", epilog="Example:  coterie repository list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
-    """List the git directories that this daemon watches."""
+    """List the watched git repositories."""
     document = client_of(socket).repositories()
     if as_json:
         print_json(document)
         return
     if not document["repositories"]:
-        say("no git directory is watched yet: coterie repository watch DIR")
+        say("no repositories are watched; add one with: coterie repository watch DIR")
         return
-    headings = ["repository", "default branch", "branches", "looked at", "directory"]
-    print_table(headings, [_row(each) for each in document["repositories"]])
+    headings = ["repository", "default branch", "branches", "last polled", "directory"]
+    print_table(headings, [_row(watched) for watched in document["repositories"]])
 
 
-def _row(each: RepositoryDocument) -> list[str]:
-    problem = each["problem"]
+def _row(watched: RepositoryDocument) -> list[str]:
+    problem = watched["problem"]
     return [
-        each["repository"],
-        each["default_branch"],
-        ",".join(each["branches"]) or "all",
-        paint(problem, "red") if problem else age(each["looked_at"]),
-        each["directory"],
+        watched["repository"],
+        watched["default_branch"],
+        ",".join(watched["branches"]) or "all",
+        paint(problem, "red") if problem else age(watched["looked_at"]),
+        watched["directory"],
     ]

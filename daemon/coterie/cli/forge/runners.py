@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 RUNNERS_MAX: Final = 1024
 SCHEMA: Final = "coterie.github-runners/1"
-"""The schema of each line: `runner` has what happened to one, `queue` its state."""
+"""The schema of each JSON line: `runner` for a runner event, or `queue` for the queue state."""
 runner_dir_option = click.option(
     "--runner-dir",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
-    help="The unpacked runner program  [default: as the settings say, else ~/actions-runner]",
+    help="Directory of the extracted runner program  [default: from the settings, else ~/actions-runner]",
 )
 
 
@@ -34,20 +34,20 @@ Example:   coterie github runners --owner acme
            coterie github runners --owner acme/app --label gpu --max 2 --runner-dir /opt/actions-runner""",
 )
 @daemon_options
-@click.option(
-    "--owner", required=True, metavar="NAME", help="Whose jobs to run: an organisation, or one repository (acme/app)."
-)
-@click.option("--label", default="coterie", show_default=True, help="The label that jobs name in runs-on.")
+@click.option("--owner", required=True, metavar="NAME", help="Organization, or a single repository such as acme/app.")
+@click.option("--label", default="coterie", show_default=True, help="The runs-on label to serve.")
 @click.option(
     "--max",
     "runners_max",
     type=click.IntRange(1, RUNNERS_MAX),
     metavar="N",
-    help="Runners at a time  [default: one a CPU]",
+    help="Maximum number of concurrent runners  [default: one per CPU]",
 )
-@click.option("--no-p2p", is_flag=True, help="Leave no slots to the jobs of a coterie; else they keep up to half.")
+@click.option("--no-p2p", is_flag=True, help="Do not reserve slots for coterie jobs, which otherwise get up to half.")
 @runner_dir_option
-@click.option("--allow-public", is_flag=True, help="Also where anybody's pull request could run here.")
+@click.option(
+    "--allow-public", is_flag=True, help="Allow public repositories, where anyone's pull request could run here."
+)
 def runners(
     socket: Path | None,
     as_json: bool,
@@ -58,26 +58,27 @@ def runners(
     runner_dir: Path | None,
     allow_public: bool,
 ) -> None:
-    """Run jobs that wait at GitHub, Gitea or Forgejo on this machine, until Ctrl-C.
+    """Provide self-hosted runners on this machine.
 
-    Each job gets a new runner in a sandbox of its own, as soon as it is queued. No port has to be open, and no daemon
-    has to run: to share this among the machines of a coterie, use the setting `github`.
+    Runs jobs queued on GitHub, Gitea or Forgejo until you press Ctrl-C. Each job gets a new runner in its own sandbox
+    as soon as it is queued. No open port or daemon is needed. To spread runners across a coterie, use the `github`
+    setting.
 
-    The token is that of GH_TOKEN or `gh auth token`; for an organisation it needs the scope admin:org.
+    The token is read from GH_TOKEN or `gh auth token`. Organizations require the admin:org scope.
     """
     from coterie.forge.runners.places import LentRunners
     from coterie.local.lending import Telling, lend_here
 
     slots = runners_max or os.cpu_count() or 1
-    lent = LentRunners(owner, label, slots, shares=not no_p2p, allows_public=allow_public)
-    others = partial(jobs_of_daemon, client_of(socket))
+    runner_spec = LentRunners(owner, label, slots, shares=not no_p2p, allows_public=allow_public)
+    count_other_jobs = partial(jobs_of_daemon, client_of(socket))
     program = runner_dir and runner_dir.resolve()
-    telling = Telling(print_runner, _print_report) if as_json else Telling(say_runner, _say_report)
-    lend_here(lent, program, slots, others, telling)
+    callbacks = Telling(print_runner, _print_report) if as_json else Telling(say_runner, _say_report)
+    lend_here(runner_spec, program, slots, count_other_jobs, callbacks)
 
 
 def jobs_of_daemon(client: "Client") -> int:
-    """The jobs of the daemon here, if there is one."""
+    """Count the local daemon's running and queued jobs. Return 0 if no daemon is running."""
     try:
         status = client.status()
     except UserError:
@@ -93,9 +94,9 @@ def say_runner(name: str, event: str, last_lines: Sequence[str]) -> None:
 
 def _say_report(report: "KeeperReport") -> None:
     if report.problem or not report.listening:
-        say(f"waiting: {report.problem or 'asking for the queue'}")
+        say(f"waiting: {report.problem or 'querying the queue'}")
     else:
-        say(f"listening: {report.demand} jobs, {report.running} runners, room for {report.capacity}")
+        say(f"listening: {report.demand} jobs, {report.running} runners, capacity {report.capacity}")
 
 
 def print_runner(name: str, event: str, last_lines: Sequence[str]) -> None:

@@ -16,83 +16,86 @@ from coterie.formats.documents import LookedAfterDocument, OwnerDocument, Runner
 @click.command("status", epilog="Example:  coterie github status --json | jq '.owners[].problem'")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Show who looks after repositories, when next, and what is in the way.
+    """Show the polling status of owners and repositories.
 
-    One member does so for all, and only its own daemon knows when it looks next, and what went wrong.
+    One member polls on behalf of the coterie. The next poll time and any errors are shown only on that member.
     """
     client = client_of(socket)
     document = client.github()
     if as_json:
         print_json(document)
         return
-    told = text_alone(document)
-    if not told["owners"] and not told["runner_queues"]:
-        say("no owners are named here: see `github` in coterie config")
-    elif told["owners"] and not told["allow"]:
-        say("no workflow starts here by itself: `allow` in the setting `policy` names no repository")
-    names = text_alone(peer_names(client.members())) if told["owners"] or told["runner_queues"] else {}
-    if told["owners"]:
-        _print_owners(told["owners"], names)
-    if told["repositories"]:
+    sanitized = text_alone(document)
+    if not sanitized["owners"] and not sanitized["runner_queues"]:
+        say("no owners are configured; see `coterie config github`")
+    elif sanitized["owners"] and not sanitized["allow"]:
+        say("no workflows start automatically: `allow` in the `policy` setting lists no repositories")
+    names = text_alone(peer_names(client.members())) if sanitized["owners"] or sanitized["runner_queues"] else {}
+    if sanitized["owners"]:
+        _print_owners(sanitized["owners"], names)
+    if sanitized["repositories"]:
         print()
-        _print_repositories(told["repositories"])
-    if hook := told["webhook"]:
+        _print_repositories(sanitized["repositories"])
+    if hook := sanitized["webhook"]:
         print()
-        counts = f"{hook['taken']} taken at {hook['address']}, {hook['refused']} refused"
-        show(f"deliveries: {hook['problem'] or counts}")
-    if told["unreported"]:
+        counts = f"{hook['taken']} accepted at {hook['address']}, {hook['refused']} rejected"
+        show(f"webhook deliveries: {hook['problem'] or counts}")
+    if sanitized["unreported"]:
         print()
-        rows = [[short_run(run), why] for run, why in told["unreported"].items()]
-        print_table(["run not reported yet", "problem"], rows)
-    if told["runner_queues"]:
-        if told["owners"]:
+        rows = [[short_run(run), reason] for run, reason in sanitized["unreported"].items()]
+        print_table(["unreported run", "problem"], rows)
+    if sanitized["runner_queues"]:
+        if sanitized["owners"]:
             print()
-        _print_queues(told["runner_queues"], names)
+        _print_queues(sanitized["runner_queues"], names)
 
 
 def _print_owners(owners: Sequence[OwnerDocument], names: Mapping[str, str]) -> None:
     rows = [
         [
-            each["owner"],
-            _who(each["is_here"], each["member"], names),
-            f"in {until(each['next_at'])}" if each["next_at"] else "",
-            str(each["repositories"]) if each["looked_at"] else "",
-            ", ".join(f"{limit['remaining']} of {limit['limit']}" for limit in each["limits"]),
-            each["problem"],
+            owner["owner"],
+            _who(owner["is_here"], owner["member"], names),
+            f"in {until(owner['next_at'])}" if owner["next_at"] else "",
+            str(owner["repositories"]) if owner["looked_at"] else "",
+            ", ".join(f"{limit['remaining']} of {limit['limit']}" for limit in owner["limits"]),
+            owner["problem"],
         ]
-        for each in owners
+        for owner in owners
     ]
-    headings = ["owner", "looked after by", "next look", "repositories", "requests left", "problem"]
+    headings = ["owner", "polled by", "next poll", "repositories", "requests left", "problem"]
     print_table(headings, rows, spare=["repositories"])
 
 
 def _who(is_here: bool, peer: str, names: Mapping[str, str]) -> str:
-    return "this machine" if is_here else names.get(peer, short_peer(peer)) or "nobody"
+    return "this machine" if is_here else names.get(peer, short_peer(peer)) or "none"
 
 
 def _print_repositories(repositories: Sequence[LookedAfterDocument]) -> None:
     rows = [
         [
-            each["repository"],
-            each["default_branch"],
-            age(each["looked_at"]) if each["looked_at"] else "",
-            ", ".join(f"{due['workflow'].rpartition('/')[2]} in {until(due['next_at'])}" for due in each["schedules"]),
-            each["problem"],
+            repository["repository"],
+            repository["default_branch"],
+            age(repository["looked_at"]) if repository["looked_at"] else "",
+            ", ".join(
+                f"{due['workflow'].rpartition('/')[2]} in {until(due['next_at'])}" for due in repository["schedules"]
+            ),
+            repository["problem"],
         ]
-        for each in repositories
+        for repository in repositories
     ]
-    print_table(["repository", "branch", "seen", "next by schedule", "problem"], rows, spare=["branch"])
+    print_table(["repository", "branch", "last polled", "next scheduled", "problem"], rows, spare=["branch"])
 
 
 def _print_queues(queues: Sequence[RunnerQueueDocument], names: Mapping[str, str]) -> None:
-    """The numbers are known to the member that listens."""
+    """Print the runner queues. Only the member that listens to a queue has its counts."""
     rows = [
         [
-            f"{each['place']} ({each['label']})",
-            _who(each["is_here"], each["listener"], names),
-            *("" if number is None else str(number) for number in (each["jobs"], each["running"], each["capacity"])),
-            (f"not read for {(each['silent_s'] or 0) // 60:.0f} min; " if each["is_unread"] else "") + each["problem"],
+            f"{queue['place']} ({queue['label']})",
+            _who(queue["is_here"], queue["listener"], names),
+            *("" if number is None else str(number) for number in (queue["jobs"], queue["running"], queue["capacity"])),
+            (f"not read for {(queue['silent_s'] or 0) // 60:.0f} min; " if queue["is_unread"] else "")
+            + queue["problem"],
         ]
-        for each in queues
+        for queue in queues
     ]
-    print_table(["runners for", "listens", "jobs", "runners", "room for", "problem"], rows, spare=["room for"])
+    print_table(["runners for", "listener", "jobs", "runners", "capacity", "problem"], rows, spare=["capacity"])

@@ -1,4 +1,4 @@
-"""An engine in a thread of this process: what `coterie workflow run` executes with, and looks at."""
+"""The in-process engine that `coterie workflow run` executes on a background thread."""
 
 import os
 import queue
@@ -32,21 +32,24 @@ from coterie.system.machine import resources
 from coterie.system.wall_clock import unix_ms
 
 LINES_WAITING_MAX = 10_000
-"""More lines than these are not shown where nobody looks; the logs have them all."""
+"""The backlog at which further lines are dropped from the display. The logs still have them."""
 STOP_S_MAX = 30.0
 
 Begin = Callable[[WorkflowEngine], ExecutionRecord]
-"""Accepts an execution, or finds one to go on with."""
+"""A callback that accepts a new execution, or finds one to resume."""
 
 News = tuple[str, Document] | BaseException | None
 
 
 class EmbeddedRun:
-    """An execution in `folder`, an `ExecutionSource`. `explanation` has what went wrong, once it has ended."""
+    """An execution stored in a directory; implements `ExecutionSource`.
 
-    def __init__(self, folder: Path, begin: Begin) -> None:
-        self._folder = folder
-        self._begin = begin
+    After an unsuccessful execution, `explanation` describes what went wrong.
+    """
+
+    def __init__(self, directory: Path, start_execution: Begin) -> None:
+        self._folder = directory
+        self._begin = start_execution
         self._news = queue.SimpleQueue[News]()
         self._first: list[ExecutionStepDocument] = []
         self._token: trio.lowlevel.TrioToken | None = None
@@ -56,34 +59,34 @@ class EmbeddedRun:
         self.engine: WorkflowEngine | None = None
         self.execution = ""
 
-    # --- for the thread that shows it ---
+    # --- called from the display thread ---
 
     def events(self) -> Iterator[tuple[str, Document]]:
-        """Starts it, and tells of it until it has ended. Raises what kept it from that.
+        """Start the execution and yield its events until it finishes. Re-raise any error from the engine thread.
 
-        Beside "execution" and "step" there is "line": {step, text}, as the steps put it out.
+        In addition to "execution" and "step", there are "line" events, {step, text}, for step output.
         """
         self._thread.start()
-        while (news := self._news.get()) is not None:
-            if isinstance(news, BaseException):
-                raise news
-            yield news
+        while (event := self._news.get()) is not None:
+            if isinstance(event, BaseException):
+                raise event
+            yield event
 
     def steps(self) -> Iterator[ExecutionStepDocument]:
-        """Its first steps, as they were when it began."""
+        """Return the first page of steps, as of the start of the execution."""
         return iter(self._first)
 
     def lines(self, step: str) -> Iterator[str]:
-        """None: they come as events."""
+        """Return no lines, because output arrives as events."""
         return iter(())
 
     def answer(self, step: str, value: Mapping[str, Any]) -> None:
-        """Answers an `input` step. Raises NotAsked, BadAnswer."""
+        """Answer an `input` step. Raise NotAsked or BadAnswer if the answer is rejected."""
         assert self.engine is not None
         trio.from_thread.run(self.engine.answer, self.execution, step, dict(value), trio_token=self._token)
 
     def stop(self) -> None:
-        """Stops what runs, and returns when it has ended; the execution can go on later."""
+        """Stop the running steps and wait for the engine to exit. The execution can be resumed later."""
         if self._token is not None:
             try:
                 self._token.run_sync_soon(self._scope.cancel)
@@ -92,12 +95,12 @@ class EmbeddedRun:
         if self._thread.is_alive():
             self._thread.join(STOP_S_MAX)
 
-    # --- in the engine's thread ---
+    # --- called from the engine thread ---
 
     def _run(self) -> None:
         try:
             anyio.run(self._main, backend="trio")
-        except BaseException as error:  # noqa: BLE001 - handed to the thread that shows it, which raises it
+        except BaseException as error:  # noqa: BLE001 - re-raised by the display thread
             self._news.put(alone(error))
         self._news.put(None)
 
@@ -110,43 +113,43 @@ class EmbeddedRun:
             engine = self.engine = WorkflowEngine(settings=_settings(self._folder), journal=journal)
             engine.core.output = output
             engine.submissions.folders = LocalFolders(self._folder / WORK)
-            reading = Reading(engine, journal)
-            engine.core.observers += [reading, self]
-            self._reading = reading
+            queries = Reading(engine, journal)
+            engine.core.observers += [queries, self]
+            self._reading = queries
             try:
                 async with engine:
-                    await self._perform(engine, reading)
+                    await self._perform(engine, queries)
             finally:
                 output.close()
 
-    async def _perform(self, engine: WorkflowEngine, reading: Reading) -> None:
+    async def _perform(self, engine: WorkflowEngine, queries: Reading) -> None:
         record = self._begin(engine)
         self.execution = record.id
-        mark(self._folder, record.id, ended=False, told=_told(reading.view(record.id)))
+        mark(self._folder, record.id, ended=False, told=_told(queries.view(record.id)))
         prepare = None
         if record.state in ("failed", "cancelled"):
             record, prepare = await commands.revival(engine.submissions, record.id, None)
-        page = await reading.steps(record.id, 0, STEPS_FIRST_MAX)
+        page = await queries.steps(record.id, 0, STEPS_FIRST_MAX)
         self._first = [cast(ExecutionStepDocument, asdict(step)) for step in page.steps]
-        self._tell(reading.view(record.id))
+        self._tell(queries.view(record.id))
         if record.state not in RUN_ENDED or prepare is not None:
             async with engine.hosting() as host:
                 await engine.submissions.run(record, host, prepare)
-        view = reading.view(record.id)
+        view = queries.view(record.id)
         mark(self._folder, record.id, ended=view.status in RUN_ENDED, told=_told(view))
         if view.status != "completed":
-            self.explanation = cast(ExplanationDocument, asdict(reading.explain(record.id, None)))["steps"]
+            self.explanation = cast(ExplanationDocument, asdict(queries.explain(record.id, None)))["steps"]
         self._tell(view)
 
     def committed(
         self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
     ) -> None:
-        """Implements `engine.core.Observer`."""
+        """Implement `engine.core.Observer`."""
         if live.record.id != self.execution:
-            return  # a workflow within the workflow
+            return  # a nested workflow
         for row in rows:
             self._news.put(("step", asdict(step_view(live.steps, row))))
-        if live.state not in RUN_ENDED:  # the end is told when its record is complete
+        if live.state not in RUN_ENDED:  # the final state is published once its record is complete
             self._tell(self._reading.view_of(live.record))
 
     def _tell(self, view: Any) -> None:
@@ -154,32 +157,32 @@ class EmbeddedRun:
 
 
 class LocalFolders:
-    """Steps run in the source tree where it lies; `record.source` names it."""
+    """Directories for local executions. Steps run in place, in the source tree `record.source`."""
 
     def __init__(self, work: Path) -> None:
         self._work = work
 
     def source_dir(self, record: ExecutionRecord) -> Path | None:
-        """The tree around the file."""
+        """Return the source tree that contains the workflow file."""
         return None if record.source is None else Path(record.source)
 
     def work_dir(self, record: ExecutionRecord) -> Path | None:
-        """A folder of the execution's own."""
-        folder = self._work / record.id
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        return folder
+        """Create and return the execution's private working directory."""
+        directory = self._work / record.id
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        return directory
 
 
 class LocalOutput:
-    """Keeps the lines of steps in a file for each attempt, `<execution>/<step>.<attempt>.log`, and shows them."""
+    """Step output, written to `<execution>/<step>.<attempt>.log` and forwarded to the display."""
 
-    def __init__(self, directory: Path, news: "queue.SimpleQueue[News]") -> None:
+    def __init__(self, directory: Path, events: "queue.SimpleQueue[News]") -> None:
         self._directory = directory
-        self._news = news
+        self._news = events
         self._files: dict[Path, LogFile] = {}
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
-        """Writes a line of an attempt. Raises DiskFailed."""
+        """Write one line of an attempt's output. Raise DiskFailed on an I/O error."""
         path = self._path(record, step, attempt)
         if path not in self._files:
             with disk_errors(path):
@@ -189,11 +192,11 @@ class LocalOutput:
             self._news.put(("line", {"step": step, "text": text}))
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
-        """Closes the log of an attempt. Raises DiskFailed where a line could not be written."""
+        """Close an attempt's log. Raise DiskFailed if a line could not be written."""
         self._close(self._path(record, step, attempt))
 
     def close(self) -> None:
-        """Closes what is open."""
+        """Close all open logs."""
         for path in list(self._files):
             self._close(path)
 
@@ -207,9 +210,9 @@ class LocalOutput:
 
 
 def _told(view: ExecutionView) -> Document:
-    """The part of an execution that lists show; inputs and outputs may be large."""
+    """Return the execution without its inputs and outputs, which can be large and are not shown in lists."""
     return {**asdict(view), "inputs": {}, "outputs": {}}
 
 
-def _settings(folder: Path) -> EngineSettings:
-    return EngineSettings(isolate_functions=True, resources=resources(), env=dict(os.environ), work_dir=folder)
+def _settings(directory: Path) -> EngineSettings:
+    return EngineSettings(isolate_functions=True, resources=resources(), env=dict(os.environ), work_dir=directory)

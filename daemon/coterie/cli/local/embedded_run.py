@@ -1,4 +1,4 @@
-"""Runs a `coterie: 1` file in this process, or goes on with one, and shows it."""
+"""Start or resume a `coterie: 1` workflow in this process, and show its progress."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -23,85 +23,87 @@ from coterie.local.store.directories import find_local, making_room, new_folder
 from coterie_protocols.errors import UserError
 
 Answers = Mapping[str, Mapping[str, str]]
-"""Answers to questions, by step and field."""
+"""Answers to `input` steps, by step and field."""
 
 
 class NobodyToAsk(UserError):
-    """A step asks, and there is neither an answer nor a terminal."""
+    """A step is waiting for input, but no answer was supplied and there is no terminal."""
 
     code = "nobody-to-ask"
 
 
 def start_run(file: Path, store: Path | None, inputs: Sequence[str], answers: Sequence[str], as_json: bool) -> int:
-    """Executes a file and returns the exit code. Raises InvalidWorkflow, BadInputs, UserError."""
+    """Run a workflow file and return the exit code. Raise InvalidWorkflow, BadInputs or UserError."""
     prepared = prepare_file(file)
-    given = typed_inputs(prepared.spec, inputs)
-    known = _answers(answers)
+    input_values = typed_inputs(prepared.spec, inputs)
+    parsed_answers = _answers(answers)
 
     def begin(engine: WorkflowEngine) -> ExecutionRecord:
         spec = spec_from_json(prepared.document)
-        return engine.submissions.accept(ExecutionRequest(spec, given, source=str(prepared.tree)))
+        return engine.submissions.accept(ExecutionRequest(spec, input_values, source=str(prepared.tree)))
 
-    engine = WorkflowEngine()  # has no store: it only says what is wrong before a folder is made
+    engine = WorkflowEngine()  # No store: it only validates the plan before a directory is created.
     engine.submissions.plans.make(prepared.spec)
     engine.close()
-    return _run(store or new_folder(), store, begin, known, as_json)
+    return _run(store or new_folder(), store, begin, parsed_answers, as_json)
 
 
 def resume_run(name: str, file: Path | None, store: Path | None, answers: Sequence[str], as_json: bool) -> int:
-    """Goes on with a run and returns the exit code. Raises NotFound."""
+    """Resume a run and return the exit code. Raise NotFound for an unknown run."""
     if store is None:
         run = find_local(name)
-        folder, execution = run.folder, run.id
+        directory, execution = run.folder, run.id
     else:
-        folder, execution = store, "@last" if name == "last" else name
+        directory, execution = store, "@last" if name == "last" else name
     expected = None if file is None else plan_hash(prepare_file(file).document)
 
     def begin(engine: WorkflowEngine) -> ExecutionRecord:
         record = engine.execution(engine.core.journal.find(execution).id)
         if expected not in (None, record.plan_hash):
-            say(f"{file} has changed since: the run goes on with the plan that it began with")
+            say(f"{file} has changed; resuming with the original plan")
         if record.state == "completed":
-            say("it has completed already")
+            say("the run has already completed")
         return record
 
-    return _run(folder, store, begin, _answers(answers), as_json)
+    return _run(directory, store, begin, _answers(answers), as_json)
 
 
-def _run(folder: Path, store: Path | None, begin: Begin, answers: Answers, as_json: bool) -> int:
+def _run(directory: Path, store: Path | None, begin: Begin, answers: Answers, as_json: bool) -> int:
     if store is not None:
         store.mkdir(parents=True, exist_ok=True)
-    source = EmbeddedRun(folder, begin)
-    told = f" --store {store}" if store else ""
+    source = EmbeddedRun(directory, begin)
+    store_option = f" --store {store}" if store else ""
 
     def on_ask(ask: AskDocument) -> None:
-        source.answer(ask["step"], _answer(ask, answers, f"coterie workflow run --resume {_name(source)}{told}"))
+        source.answer(
+            ask["step"], _answer(ask, answers, f"coterie workflow run --resume {_name(source)}{store_option}")
+        )
 
     try:
         with making_room():
-            ended = show_execution(source, as_json, final_only=True, on_ask=on_ask)
+            execution = show_execution(source, as_json, final_only=True, on_ask=on_ask)
     except (KeyboardInterrupt, click.Abort) as interrupted:
-        say("\n" * isinstance(interrupted, click.Abort) + "stopping what runs ...")
+        say("\n" * isinstance(interrupted, click.Abort) + "stopping the running steps ...")
         source.stop()
-        say(f"what has completed is kept; go on with: coterie workflow run --resume {_name(source)}{told}")
+        say(f"completed steps are saved; to resume: coterie workflow run --resume {_name(source)}{store_option}")
         return EXIT_INTERRUPTED
-    except BaseException:  # whatever ends us: what was started must not go on with nobody to see it
+    except BaseException:  # Never leave steps running unattended, whatever the error.
         source.stop()
         raise
     if not as_json:
-        _tell_end(source, ended, told)
-    return 0 if ended["status"] == "completed" else EXIT_FAILED
+        _tell_end(source, execution, store_option)
+    return 0 if execution["status"] == "completed" else EXIT_FAILED
 
 
-def _tell_end(source: EmbeddedRun, ended: ExecutionDocument, told: str) -> None:
-    if ended["status"] == "completed":
-        print_outputs(ended)
+def _tell_end(source: EmbeddedRun, execution: ExecutionDocument, store_option: str) -> None:
+    if execution["status"] == "completed":
+        print_outputs(execution)
         return
     from coterie.cli.workflow.explain import print_explanation
 
     print()
     print_explanation(source.explanation)
-    say(f"try again from there: coterie workflow run --resume {_name(source)}{told}")
+    say(f"to retry from there: coterie workflow run --resume {_name(source)}{store_option}")
 
 
 def _name(source: EmbeddedRun) -> str:
@@ -115,16 +117,16 @@ def _answer(ask: AskDocument, answers: Answers, resume: str) -> Mapping[str, obj
     if sys.stdin.isatty():
         return ask_person(form, step)
     raise NobodyToAsk(
-        f"{step} asks for an answer, and there is no terminal; {described(form)}",
-        f"{resume} --answer {step}.NAME=VALUE, or at a terminal",
+        f"{step} is waiting for input, but there is no terminal; {described(form)}",
+        f"run in a terminal, or: {resume} --answer {step}.NAME=VALUE",
     )
 
 
-def _answers(texts: Sequence[str]) -> dict[str, dict[str, str]]:
-    found: dict[str, dict[str, str]] = {}
-    for name, value in pairs(texts, "--answer ").items():
+def _answers(assignments: Sequence[str]) -> dict[str, dict[str, str]]:
+    answers: dict[str, dict[str, str]] = {}
+    for name, value in pairs(assignments, "--answer ").items():
         step, dot, field = name.partition(".")
         if not dot:
-            raise UserError(f"--answer {name!r} names no field", "for example: --answer approve.ok=yes")
-        found.setdefault(step, {})[field] = value
-    return found
+            raise UserError(f"--answer {name!r} does not name a field", "for example: --answer approve.ok=yes")
+        answers.setdefault(step, {})[field] = value
+    return answers

@@ -1,4 +1,4 @@
-"""Reads the runs that `coterie run` kept on this machine by the calls that read a daemon's."""
+"""Read the local runs saved by `coterie run` through the same interface as a daemon's runs."""
 
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
@@ -31,18 +31,18 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES: Final = 64 * 1024
 LOOK_S: Final = 0.5
-"""The seconds between two looks at a run that goes on."""
+"""The polling interval for an active run."""
 STEPS_MAX: Final = 100_000
 
 
 class LocalClient(Client):
-    """Needs no daemon. What only a coterie can do raises UserError."""
+    """A client that needs no daemon. Operations that require a coterie raise UserError."""
 
     def __init__(self) -> None:
         super().__init__(runs_dir())
 
     def newest(self, limit: int) -> list[RunOrExecutionDocument]:
-        """Runs (coterie.run/1) and executions (coterie.execution/1), the newest first."""
+        """Return runs (coterie.run/1) and executions (coterie.execution/1), newest first."""
         return [self._listed(run) for run in islice(local_runs(), limit)]
 
     def _listed(self, run: LocalRun) -> RunOrExecutionDocument:
@@ -50,18 +50,18 @@ class LocalClient(Client):
 
         try:
             return describe_run(run) if run.is_actions_run() else self._told(run)
-        except UserError:  # one that is damaged does not hide the others; `coterie status` says what is wrong
+        except UserError:  # A corrupt run must not hide the others; `coterie status` shows the error.
             return describe_unreadable_run(run)
 
     def find(self, name: str) -> RunOrExecutionDocument:
-        """A run or an execution: `last`, or an id or its beginning. Raises NotFound."""
+        """Return the run or execution for `last`, an ID or an ID prefix. Raise NotFound if there is none."""
         run = find_local(name)
         return self._describe(run) if run.is_actions_run() else self.execution(run.id)
 
-    # --- runs of GitHub Actions files ---
+    # --- runs of GitHub Actions workflows ---
 
     def run(self, prefix: str) -> RunDocument:
-        """Describes a run, with its `folder`."""
+        """Describe a run, including its `folder` key."""
         return self._describe(find_local(prefix))
 
     def _describe(self, run: LocalRun) -> RunDocument:
@@ -70,126 +70,131 @@ class LocalClient(Client):
         return describe_run(run)
 
     def run_steps(self, prefix: str, summaries: bool = False) -> RunStepsDocument:
-        """The outcomes of its steps."""
+        """Return the outcomes of the run's steps."""
         from coterie.local.store.views import describe_steps
 
         return describe_steps(find_local(prefix), summaries)
 
     def members(self) -> MembersDocument:
-        """No members: the run was on this machine alone."""
+        """Return no members, because a local run involves no other machines."""
         return {"members": [], "schema": "coterie.members/1"}
 
     def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Any]]:
-        """The run each time that a job has ended, until all have. Raises TimeoutError after `within_s`."""
-        told: RunDocument | None = None
-        until = None if within_s is None else monotonic() + within_s
-        while told is None or told["ended_at"] is None:
-            if (now := self.run(run or "last")) != told:
-                told = now
-                yield "run", told
-            elif until is not None and monotonic() > until:
+        """Yield the run whenever it changes, until it finishes. Raise TimeoutError after `within_s`."""
+        previous: RunDocument | None = None
+        deadline = None if within_s is None else monotonic() + within_s
+        while previous is None or previous["ended_at"] is None:
+            if (current := self.run(run or "last")) != previous:
+                previous = current
+                yield "run", previous
+            elif deadline is not None and monotonic() > deadline:
                 raise TimeoutError
             else:
                 sleep(LOOK_S)
 
     def log(self, run: str, job: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
-        """A job's output in chunks, with `follow` until it ends."""
+        """Yield a job's output in chunks. With `follow`, continue until the job finishes."""
         from coterie.local.store.run_file import load_run
 
-        found = find_local(run)
-        path = load_run(found.folder).find_log(job, attempt)
+        local_run = find_local(run)
+        path = load_run(local_run.folder).find_log(job, attempt)
         while True:
-            goes_on = follow and found.is_under_way() and job in load_run(found.folder).running
+            is_running = follow and local_run.is_under_way() and job in load_run(local_run.folder).running
             for chunk in _chunks(path, offset):
                 offset += len(chunk)
                 yield chunk
-            if not goes_on:
+            if not is_running:
                 return
             sleep(LOOK_S)
 
     def artifacts(self, prefix: str) -> ArtifactsDocument:
-        """The artifacts of its jobs."""
+        """Return the artifacts of the run's jobs."""
         from coterie.formats.artifact_file import artifact_number
 
-        kept: list[ArtifactDocument] = [
-            {"name": each.name, "blob": each.blob, "size_bytes": each.size_bytes, "id": artifact_number(each)}
-            for each in _store(prefix).artifacts()
+        artifacts: list[ArtifactDocument] = [
+            {
+                "name": artifact.name,
+                "blob": artifact.blob,
+                "size_bytes": artifact.size_bytes,
+                "id": artifact_number(artifact),
+            }
+            for artifact in _store(prefix).artifacts()
         ]
-        return {"artifacts": kept, "schema": "coterie.artifacts/1"}
+        return {"artifacts": artifacts, "schema": "coterie.artifacts/1"}
 
     def artifact(self, prefix: str, name: str) -> Generator[bytes]:
-        """An artifact's zip file in chunks."""
+        """Yield an artifact's zip file in chunks."""
         store = _store(prefix)
-        found = next((each for each in store.artifacts() if each.name == name), None)
-        if found is None:
+        artifact = next((candidate for candidate in store.artifacts() if candidate.name == name), None)
+        if artifact is None:
             raise NotFound(f"the run has no artifact {name!r}", f"see: coterie artifacts {prefix}")
-        yield from _chunks(store.path(found), 0)
+        yield from _chunks(store.path(artifact), 0)
 
     # --- executions of `coterie: 1` files ---
 
     def execution(self, name: str) -> ExecutionDocument:
-        """Describes an execution, as far as it is known while it goes on."""
+        """Describe an execution. Only a summary is available while it is running."""
         run = find_local(name)
         if run.is_under_way():
             return self._told(run)
-        with _reading(run) as reading:
-            view = asdict(reading.view(run.id))
-            if view["status"] not in ENDED:  # steps that never began have no row to be counted
+        with _reading(run) as queries:
+            view = asdict(queries.view(run.id))
+            if view["status"] not in ENDED:  # steps that never started have no row to count
                 import trio
 
-                missing = trio.run(reading.step_count, reading.find(run.id)) - sum(view["counts"].values())
+                missing = trio.run(queries.step_count, queries.find(run.id)) - sum(view["counts"].values())
                 view["counts"]["pending"] = view["counts"].get("pending", 0) + missing
             return _stopped(run, view)
 
     def _told(self, run: LocalRun) -> ExecutionDocument:
         if run.is_under_way():
             return cast(ExecutionDocument, {**run.told, "status": "running", "folder": str(run.folder)})
-        return _stopped(run, run.told) if run.told else self.execution(run.id)  # earlier versions told nothing
+        return _stopped(run, run.told) if run.told else self.execution(run.id)  # older versions saved no summary
 
     def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
-        """Every step; none while the execution goes on, since whoever performs it has its journal."""
+        """Yield every step, or none while the execution is running, because its process holds the journal."""
         run = find_local(name)
         if run.is_under_way():
             return
         import trio
 
-        with _reading(run) as reading:
-            for step in trio.run(reading.steps, run.id, 0, STEPS_MAX).steps:
-                # What was interrupted begins anew when the execution goes on.
+        with _reading(run) as queries:
+            for step in trio.run(queries.steps, run.id, 0, STEPS_MAX).steps:
+                # Interrupted steps restart when the execution resumes.
                 state = "pending" if step.state == "running" else step.state
                 yield cast(ExecutionStepDocument, asdict(step) | {"state": state})
 
     def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
-        """Explains the state of steps."""
+        """Explain the state of one step or all steps."""
         run = find_local(name)
-        with _reading(run) as reading:
-            return cast(ExplanationDocument, asdict(reading.explain(run.id, step)))
+        with _reading(run) as queries:
+            return cast(ExplanationDocument, asdict(queries.explain(run.id, step)))
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
-        """The output of one try of a step so far."""
+        """Yield the output so far of one attempt of a step."""
         yield from _chunks(find_local(name).find_step_log(step, attempt), offset)
 
     def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Any]]:
-        """The execution, once it has ended."""
+        """Wait for the execution to finish, then yield it."""
         run = find_local(name)
         while run.is_under_way():
             sleep(LOOK_S)
         execution = self.execution(run.id)
         if execution["status"] not in ENDED:
-            raise UserError(f"{run.id} was interrupted", f"go on with it: coterie workflow run --resume {run.id}")
+            raise UserError(f"{run.id} was interrupted", f"to resume: coterie workflow run --resume {run.id}")
         yield "execution", execution
 
     @contextmanager
-    def _open(self, *request: Any, **more: Any) -> Generator[Any]:
+    def _open(self, *request: Any, **kwargs: Any) -> Generator[Any]:
         raise UserError(
-            "this is for runs of the coterie, and that one ran on this machine alone",
-            "what there is for it: coterie status, logs, summary, artifacts, download",
+            "this command is not available for local runs",
+            "local runs support: coterie status, logs, summary, artifacts, download",
         )
         yield
 
 
 def _stopped(run: LocalRun, execution: Mapping[str, Any]) -> ExecutionDocument:
-    """An execution that nobody performs, with its `folder`: what was interrupted can go on."""
+    """Describe an execution that no process is running. An interrupted one is reported as paused."""
     status = "paused" if execution["status"] in ("pending", "running") else execution["status"]
     return cast(ExecutionDocument, {**execution, "status": status, "folder": str(run.folder)})
 
@@ -209,9 +214,9 @@ def _store(prefix: str) -> "LocalArtifactStore":
 
 @contextmanager
 def _reading(run: LocalRun) -> "Generator[Reading]":
-    """The journal of an execution that nobody performs. Raises TryLater."""
+    """Open the journal of a stopped execution. Raise TryLater if it is still running."""
     if run.is_under_way():
-        raise TryLater(f"{run.id} is still running", f"wait for its end: coterie watch {run.id}")
+        raise TryLater(f"{run.id} is still running", f"wait for it to finish: coterie watch {run.id}")
     from coterie.engine.engine import WorkflowEngine
     from coterie.engine.journal.sqlite_journal import SqliteJournal
     from coterie.engine.service.reading import Reading

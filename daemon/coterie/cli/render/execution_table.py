@@ -1,4 +1,4 @@
-"""An execution in words, and on one screen: the same in tables, lines and live pictures."""
+"""Format executions and their steps consistently for tables, lines and live views."""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,7 +13,7 @@ ORDER = ("running", "completed", "failed", "skipped", "cancelled", "ready", "pen
 
 
 def steps_done(counts: Mapping[str, int]) -> str:
-    """`9 steps`, or `4 of 9 steps`."""
+    """Return `9 steps` or `4 of 9 steps`."""
     total = sum(counts.values())
     if not total:
         return ""  # not known yet
@@ -21,70 +21,74 @@ def steps_done(counts: Mapping[str, int]) -> str:
     return count(total, "step") if done == total else f"{done:,} of {count(total, 'step')}"
 
 
+def get_display_status(execution: ExecutionDocument) -> str:
+    """Return the status to show for an execution, which is `waiting for input` while it has an input request."""
+    return "waiting for input" if execution["asks"] and execution["status"] == "running" else execution["status"]
+
+
 def step_took(step: ExecutionStepDocument) -> str:
-    """The time of its present try, or of its last one; empty while it waits for the next one."""
+    """Return the duration of the current or last attempt, or "" while the step waits for its next one."""
     return "" if step["state"] in WAITING else ran_for(step)
 
 
 def step_note(step: ExecutionStepDocument) -> str:
-    """The reason why a step failed, was skipped, or waits."""
+    """Return the reason why a step failed, was skipped, or is waiting."""
     if step["state"] == "pending" and (due_at := step.get("due_at")):
-        why = f": {step['reason']}" if step["reason"] else ""
-        return f"tries again at {clock_time(due_at)}{why}"
+        suffix = f": {step['reason']}" if step["reason"] else ""
+        return f"retrying at {clock_time(due_at)}{suffix}"
     return step["reason"]
 
 
 def in_order(steps: Sequence[ExecutionStepDocument]) -> list[ExecutionStepDocument]:
-    """Sorts steps by position; the steps that a map step made (`resize[3]`) come right behind it."""
+    """Sort steps by position, with the children of a map step (`resize[3]`) directly after it."""
     positions = {step["id"]: step["position"] for step in steps}
 
-    def place(step: ExecutionStepDocument) -> tuple[int, int]:
+    def sort_key(step: ExecutionStepDocument) -> tuple[int, int]:
         position: int = step["position"]
         return positions.get(step["id"].partition("[")[0], position), position
 
-    return sorted(steps, key=place)
+    return sorted(steps, key=sort_key)
 
 
 def step_line(step: ExecutionStepDocument) -> str:
-    """A step's state in one line."""
-    took = step_took(step) if step["state"] in STEP_ENDED and step["state"] != "skipped" else ""
-    return state_line(step["state"], step["attempt"], took, first_line(step_note(step)))
+    """Describe a step's state in one line."""
+    elapsed = step_took(step) if step["state"] in STEP_ENDED and step["state"] != "skipped" else ""
+    return state_line(step["state"], step["attempt"], elapsed, first_line(step_note(step)))
 
 
 def first_line(text: str) -> str:
-    """The part of a message that fits a table."""
     return text.strip().partition("\n")[0]
 
 
 def asked_for(ask: AskDocument) -> str:
-    """The question of an `input` step in one line: its prompt and its fields."""
+    """Describe an `input` step's prompt and fields in one line."""
     form = ask["form"]
     fields = ", ".join(form.get("properties", {}))
     prompt = str(form.get("title") or "")
-    until = f", until {clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
-    return f"{prompt} ({fields}){until}" if prompt else f"{fields}{until}"
+    deadline_note = f", until {clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
+    return f"{prompt} ({fields}){deadline_note}" if prompt else f"{fields}{deadline_note}"
 
 
 def answer_command(execution: ExecutionDocument, ask: AskDocument) -> str:
-    """The command that answers the question."""
+    """Return the command that answers an input request."""
     return f"coterie workflow answer {short_run(execution['id'])} {ask['step']}"
 
 
 def next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
-    """The most likely next step, and the command for it."""
+    """Return a label and the command for the most likely next action, if any."""
     name = short_run(execution["id"])
-    if execution.get("folder"):  # it ran here alone
-        unended = execution["status"] in ("failed", "cancelled", "paused")
-        return ("go on", f"coterie workflow run --resume {name}") if unended else None
+    if execution.get("folder"):  # a local run
+        is_resumable = execution["status"] in ("failed", "cancelled", "paused")
+        return ("resume", f"coterie workflow run --resume {name}") if is_resumable else None
     if execution["asks"]:
         return "answer", answer_command(execution, execution["asks"][0])
     match execution["status"]:
         case "failed":
-            return "why", f"coterie workflow explain {name}; then try again: coterie workflow retry {name}"
+            return "explain", f"coterie workflow explain {name}; then retry: coterie workflow retry {name}"
         case "cancelled":
-            return "go on", f"coterie workflow retry {name}"
+            return "retry", f"coterie workflow retry {name}"
         case "paused":
-            return "go on", f"coterie workflow resume {name}"
+            return "resume", f"coterie workflow resume {name}"
         case "pending" | "running":
             return "follow", f"coterie workflow watch {name}"
         case _:
@@ -92,67 +96,73 @@ def next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
 
 
 def print_execution(execution: ExecutionDocument, steps: Sequence[ExecutionStepDocument], hidden: int) -> None:
-    """The execution, some of its steps, what it asks and why it failed; the next command is talk."""
+    """Print an execution with its steps, input requests and failure reason. The next command goes to stderr."""
     execution, steps = text_alone(execution), text_alone(steps)
-    show(f"{status_sign(execution['status'])}  {paint(execution['name'], 'bold')}  {execution['id']}")
+    show(f"{status_sign(get_display_status(execution))}  {paint(execution['name'], 'bold')}  {execution['id']}")
     show(paint(f"  {_circumstances(execution)}", "dim"))
     if execution["reason"]:
         show(f"  {execution['reason']}")
     print()
-    asked = {ask["step"] for ask in execution["asks"]}
-    rows = [_row(step, step["id"] in asked) for step in in_order(steps)]
+    awaiting_input = {ask["step"] for ask in execution["asks"]}
+    rows = [_row(step, step["id"] in awaiting_input) for step in in_order(steps)]
     if rows:
-        print_table(["step", "status", "type", "try", "took", "note"], rows)
+        print_table(["step", "status", "type", "attempt", "duration", "note"], rows)
     if hidden:
-        show(paint(f"... and {hidden:,} more; all of them: --all", "dim"))
+        show(paint(f"... and {hidden:,} more; use --all to see all steps", "dim"))
     _print_asks(execution)
     print_outputs(execution)
     _say_rest(execution)
 
 
 def _circumstances(execution: ExecutionDocument) -> str:
-    told = [execution["workflow"] if execution["workflow"] != execution["name"] else ""]
-    who = execution["submitter"].partition(":")[2] or execution["submitter"]
-    by = f" by {who}" if who else ""
-    told.append(f"submitted {age(execution['created_at'])}{by}")
+    parts = [execution["workflow"] if execution["workflow"] != execution["name"] else ""]
+    submitter = execution["submitter"].partition(":")[2] or execution["submitter"]
+    suffix = f" by {submitter}" if submitter else ""
+    parts.append(f"submitted {age(execution['created_at'])}{suffix}")
     if execution["started_at"]:
-        told.append(f"{'took' if execution['ended_at'] else 'runs for'} {ran_for(execution)}")
-    told.append(steps_done(execution["counts"]))
+        parts.append(f"{'took' if execution['ended_at'] else 'running for'} {ran_for(execution)}")
+    parts.append(steps_done(execution["counts"]))
     if execution["origin"]:
-        told.append(f"runs {execution['origin']} again")
+        parts.append(f"rerun of {execution['origin']}")
     if execution["key"]:
-        told.append(f"key {execution['key']}")
-    return ", ".join(filter(None, told))
+        parts.append(f"key {execution['key']}")
+    return ", ".join(filter(None, parts))
 
 
-def _row(step: ExecutionStepDocument, asks: bool) -> list[str]:
+def _row(step: ExecutionStepDocument, awaits_input: bool) -> list[str]:
     attempt = str(step["attempt"]) if step["attempt"] > 1 else ""
     note = first_line(step_note(step))
-    return [step["id"], status_sign("asks" if asks else step["state"]), step["type"], attempt, step_took(step), note]
+    return [
+        step["id"],
+        status_sign("waiting for input" if awaits_input else step["state"]),
+        step["type"],
+        attempt,
+        step_took(step),
+        note,
+    ]
 
 
 def _print_asks(execution: ExecutionDocument) -> None:
     for ask in execution["asks"]:
         print()
-        show(f"{paint('?', 'yellow')} {paint(ask['step'], 'bold')} asks: {asked_for(ask)}")
-        show(f"  answer it: {answer_command(execution, ask)}")
+        show(f"{paint('?', 'yellow')} {paint(ask['step'], 'bold')} is waiting for input: {asked_for(ask)}")
+        show(f"  to answer: {answer_command(execution, ask)}")
 
 
 def print_outputs(execution: ExecutionDocument) -> None:
-    """Prints the outputs, by name."""
     import json
 
     outputs: dict[str, object] = execution["outputs"]
     if outputs:
         print()
-        texts = {name: each if isinstance(each, str) else json.dumps(each) for name, each in outputs.items()}
-        print_fields(texts)
+        fields = {name: value if isinstance(value, str) else json.dumps(value) for name, value in outputs.items()}
+        print_fields(fields)
 
 
 def _say_rest(execution: ExecutionDocument) -> None:
     if execution["code_changed"]:
         names = ", ".join(execution["code_changed"])
-        say(f"{paint('warning:', 'yellow')} the code of {names} has changed since it was submitted")
-    following = next_command(execution)
-    if following is not None and not execution["asks"]:
-        say(f"{following[0]}: {following[1]}")
+        say(f"{paint('warning:', 'yellow')} the code of {names} has changed since submission")
+    suggestion = next_command(execution)
+    if suggestion is not None and not execution["asks"]:
+        say(f"{suggestion[0]}: {suggestion[1]}")

@@ -1,4 +1,4 @@
-"""The last lines of failed steps, shown again where a run ends: among the lines of many jobs they are hard to find."""
+"""Repeat the last lines of failed steps at the end of a run, where they are easier to find than in mixed output."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 FAILURE_LINES: Final = 20
 FAILURES_MAX: Final = 8
 END_BYTES: Final = 256 * 1024
-"""The end of a log that is searched for a step that failed."""
+"""How much of the end of a log is searched for the failed step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class FailedStep:
 
 
 def print_failures(failed: Mapping[str, FailedStep]) -> None:
-    """The ends of the steps that failed, by job."""
+    """Print the last lines of each job's failed step."""
     for job, failure in list(failed.items())[:FAILURES_MAX]:
         show(f"\n{paint('✗', 'red')} {paint(f'{job}: {failure.title}', 'bold')}")
         for line in failure.lines:
@@ -37,15 +37,18 @@ def print_failures(failed: Mapping[str, FailedStep]) -> None:
 
 
 def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> dict[str, FailedStep]:
-    """The failed steps of a run of the coterie; `jobs` has its steps. A log that cannot be had now is left out."""
-    if "folder" in run:  # it ran in a terminal of its own, which has shown them
+    """Return the failed step of each job of a coterie run, given the step records in `jobs`.
+
+    Jobs whose log is unavailable are skipped.
+    """
+    if "folder" in run:  # A local run has already printed them in its own terminal.
         return {}
     from coterie.cluster.diagnosis.failures import diagnose_failure, extract_step_output, find_failed_jobs
     from coterie.cluster.view_parsing import parse_run, parse_steps  # slow to import, and needed only after a failure
 
     view, records = parse_run(run), parse_steps(jobs)
     failed = {job.id: job for job in find_failed_jobs(view)}
-    found: dict[str, FailedStep] = {}
+    failed_steps: dict[str, FailedStep] = {}
     for job in (failed[record.id] for record in records if record.id in failed):
         failure = diagnose_failure(job, records)
         if failure.step is None:
@@ -54,7 +57,7 @@ def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDo
             log = lines_of(client.log(view.run, job.id, None, False, -END_BYTES))
             output = map(readable, extract_step_output(view, failure, log))
             if lines := [f"  {text}" for text in output if text is not None]:
-                found[job.id] = FailedStep(failure.step_name, tuple(lines[-FAILURE_LINES:]))
-        if len(found) == FAILURES_MAX:
+                failed_steps[job.id] = FailedStep(failure.step_name, tuple(lines[-FAILURE_LINES:]))
+        if len(failed_steps) == FAILURES_MAX:
             break
-    return found
+    return failed_steps

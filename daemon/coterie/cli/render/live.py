@@ -1,4 +1,4 @@
-"""The live pictures of a run and of an execution: states, durations, notes, and the last line of each log."""
+"""Live views of runs and executions: states, durations, notes, and the last line of each log."""
 
 import threading
 import time
@@ -14,6 +14,7 @@ from coterie.cli.render.execution_table import (
     answer_command,
     asked_for,
     first_line,
+    get_display_status,
     step_note,
     step_took,
     steps_done,
@@ -33,58 +34,61 @@ from coterie_protocols.errors import UserError
 T = TypeVar("T")
 Row = TypeVar("Row", bound=JobDocument | ExecutionStepDocument)
 TAILS_MAX = 16
-"""The number of logs whose last lines are shown."""
+"""The maximum number of logs to tail at a time."""
 
-FRAME_S = 0.1  # ten frames a second at most
-TICK_S = 1.0  # for the durations, when nothing else happens
+FRAME_S = 0.1  # at most ten frames per second
+TICK_S = 1.0  # updates durations when there are no events
 JOB_URGENCY = {"failure": 0, "running": 1, "cancelled": 2, "success": 3, "queued": 4, "waiting": 5, "skipped": 6}
 STEP_URGENCY = {"failed": 0, "running": 1, "cancelled": 2, "ready": 3, "completed": 4, "pending": 5, "skipped": 6}
 URGENT_MAX = 3
 FINAL_ROWS_MAX = 60
-"""The number of steps that stay on the terminal at the end."""
-STYLES = {name: (sign, "bright_black" if colour == "dim" else colour) for name, (sign, colour) in SIGNS.items()}
+"""The maximum number of steps left on the terminal at the end."""
+STYLES = {name: (symbol, "bright_black" if color == "dim" else color) for name, (symbol, color) in SIGNS.items()}
 
 
 def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
-    """Draws a run until it has ended, and leaves the last picture."""
+    """Show a live view of a run until it finishes, and leave the last frame on the terminal."""
     console = Console()
     logs = JobLogSource(client, follower.run, follower)
     tails = LogTails(lambda job: followed_lines(logs, job), follower.touch)
     names = peer_names(client.members())
 
-    def look(seen: int) -> tuple[int, Tree, RunDocument | None]:
+    def next_frame(seen: int) -> tuple[int, Tree, RunDocument | None]:
         nonlocal names
         seen, run = follower.after(seen, TICK_S)
-        ended = run["status"] in RUN_ENDED
+        finished = run["status"] in RUN_ENDED
         if any(job["peer"] and job["peer"] not in names for job in run["jobs"]):
             names = peer_names(client.members())
         tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running")
-        rows = None if ended else max(console.height - 2, 4)
-        return seen, run_tree(run, names, tails.last, rows), run if ended else None
+        rows = None if finished else max(console.height - 2, 4)
+        return seen, run_tree(run, names, tails.last, rows), run if finished else None
 
-    return draw(console, look)
+    return draw(console, next_frame)
 
 
 def watch_execution_live(source: ExecutionSource, on_ask: OnAsk | None = None) -> ExecutionDocument:
-    """Draws an execution until it has ended, and leaves the last picture. Questions are asked between two pictures."""
+    """Show a live view of an execution until it finishes, and leave the last frame on the terminal.
+
+    The view is suspended while the user is prompted for input.
+    """
     console = Console()
     follower = ExecutionFollower(source)
     tails = LogTails(source.lines, follower.touch)
-    asked = set[str]()
+    prompted = set[str]()
 
-    def look(seen: int) -> tuple[int, Tree | None, tuple[ExecutionDocument, list[AskDocument]] | None]:
+    def next_frame(seen: int) -> tuple[int, Tree | None, tuple[ExecutionDocument, list[AskDocument]] | None]:
         seen, execution, steps = follower.after(seen, TICK_S)
         if execution is None:
             return seen, None, None
-        ended = execution["status"] in ENDED
-        asks = [] if on_ask is None else new_asks(execution, asked)
+        finished = execution["status"] in ENDED
+        asks = [] if on_ask is None else new_asks(execution, prompted)
         tails.follow(step["id"] for step in steps if step["state"] == "running")
-        rows = FINAL_ROWS_MAX if ended else max(console.height - 2, 4)
+        rows = FINAL_ROWS_MAX if finished else max(console.height - 2, 4)
         tree = execution_tree(execution, steps, {**tails.last, **follower.last}, rows, on_ask is None)
-        return seen, tree, (execution, asks) if ended or asks else None
+        return seen, tree, (execution, asks) if finished or asks else None
 
     while True:
-        execution, asks = draw(console, look)
+        execution, asks = draw(console, next_frame)
         if on_ask is None or not asks:
             return execution
         for ask in asks:
@@ -92,25 +96,26 @@ def watch_execution_live(source: ExecutionSource, on_ask: OnAsk | None = None) -
 
 
 def draw(
-    console: Console, look: Callable[[int], tuple[int, RenderableType | None, T | None]], screen: bool = False
+    console: Console, next_frame: Callable[[int], tuple[int, RenderableType | None, T | None]], screen: bool = False
 ) -> T:
-    """Draws what `look` gives, with the version that it has seen, until it gives a result too, which is returned.
+    """Draw frames from `next_frame` until it returns a result, and return that result.
 
-    With `screen` it takes the whole terminal, which is afterwards as it was.
+    `next_frame` takes the last version seen and returns (version, frame, result). With `screen`, use the terminal's
+    alternate screen.
     """
     seen = 0
     with Live(console=console, auto_refresh=False, vertical_overflow="crop", screen=screen) as live:
         while True:
-            seen, picture, result = look(seen)
-            if picture is not None:
-                live.update(picture, refresh=True)
+            seen, frame, result = next_frame(seen)
+            if frame is not None:
+                live.update(frame, refresh=True)
             if result is not None:
                 return result
-            time.sleep(FRAME_S)  # a frame's length: what changes meanwhile goes into the next one
+            time.sleep(FRAME_S)  # changes during the sleep are batched into the next frame
 
 
 class LogTails:
-    """Keeps the last line of each log in `last`. `lines` follows a log to its end, in a thread of its own."""
+    """The last line of each followed log, in `last`. Each log is read from `lines` on its own thread."""
 
     def __init__(self, lines: Callable[[str], Iterator[str]], touch: Callable[[], None]) -> None:
         self._lines = lines
@@ -119,7 +124,7 @@ class LogTails:
         self.last: dict[str, str] = {}
 
     def follow(self, running: Iterable[str]) -> None:
-        """Starts to read the logs of what runs now."""
+        """Start tailing the logs of the running jobs or steps."""
         for name in running:
             if name not in self._reading and len(self._reading) < TAILS_MAX:
                 self._reading.add(name)
@@ -133,17 +138,19 @@ class LogTails:
                     self.last[name] = text.removeprefix(GROUP)
                     self._touch()
         except UserError:
-            self.last.pop(name, None)  # the picture does without; the stream of events tells why if it matters
+            self.last.pop(name, None)  # the event stream reports the error if it matters
         self._reading.discard(name)
 
 
-def run_tree(run: RunDocument, names: Mapping[str, str], last: Mapping[str, str], rows_max: int | None) -> Tree:
-    """The picture of a run; where it has more rows than `rows_max`, ended and waiting jobs are only counted."""
-    run, names, last = text_alone(run), text_alone(names), text_alone(last)
+def run_tree(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[str, str], rows_max: int | None) -> Tree:
+    """Render a run. If it exceeds `rows_max` rows, finished and waiting jobs are collapsed into a count."""
+    run, names, last_lines = text_alone(run), text_alone(names), text_alone(last_lines)
     jobs = run["jobs"]
-    took = duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    tree = _tree(run["workflow"], run["status"], f"{took}  {run['run']}")
-    lines = {job["id"]: last[job["id"]] for job in jobs if job["status"] == "running" and last.get(job["id"])}
+    elapsed = duration(seconds_between(run["submitted_at"], run["ended_at"]))
+    tree = _tree(run["workflow"], run["status"], f"{elapsed}  {run['run']}")
+    lines = {
+        job["id"]: last_lines[job["id"]] for job in jobs if job["status"] == "running" and last_lines.get(job["id"])
+    }
     shown = (
         jobs if rows_max is None else _most_urgent(jobs, lambda job: JOB_URGENCY[job["status"]], lines, rows_max - 2)
     )
@@ -163,25 +170,29 @@ def run_tree(run: RunDocument, names: Mapping[str, str], last: Mapping[str, str]
 def execution_tree(
     execution: ExecutionDocument,
     steps: Sequence[ExecutionStepDocument],
-    last: Mapping[str, str],
+    last_lines: Mapping[str, str],
     rows_max: int,
-    tell_answer: bool = True,
+    show_answer_command: bool = True,
 ) -> Tree:
-    """The picture; where there are more rows than `rows_max`, what ended and what waits is only counted.
+    """Render an execution. If it exceeds `rows_max` rows, finished and waiting steps are collapsed into a count.
 
-    With `tell_answer` the command that answers it stands below each question.
+    With `show_answer_command`, each input request is followed by the command that answers it.
     """
-    execution, steps, last = text_alone(execution), text_alone(steps), text_alone(last)
-    told = filter(None, (ran_for(execution), steps_done(execution["counts"]), execution["id"]))
-    tree = _tree(execution["name"], execution["status"], "  ".join(told))
+    execution, steps, last_lines = text_alone(execution), text_alone(steps), text_alone(last_lines)
+    details = filter(None, (ran_for(execution), steps_done(execution["counts"]), execution["id"]))
+    tree = _tree(execution["name"], get_display_status(execution), "  ".join(details))
     asks = {ask["step"]: ask for ask in execution["asks"]}
-    lines = {step["id"]: last[step["id"]] for step in steps if step["state"] == "running" and last.get(step["id"])}
+    lines = {
+        step["id"]: last_lines[step["id"]]
+        for step in steps
+        if step["state"] == "running" and last_lines.get(step["id"])
+    }
     shown = _most_urgent(steps, _step_urgency, lines, rows_max - 2 * len(asks) - 3)
     width = _width(step["id"] for step in shown)
     for step in shown:
         ask = asks.get(step["id"])
         node = tree.add(_step(step, padded(step["id"], width), ask))
-        if ask is not None and tell_answer:
+        if ask is not None and show_answer_command:
             node.add(Text(answer_command(execution, ask), "yellow", no_wrap=True))
         elif step["id"] in lines:
             node.add(_quiet(lines[step["id"]]))
@@ -197,33 +208,33 @@ def _step(step: ExecutionStepDocument, name: str, ask: AskDocument | None) -> Te
         row = _row(step["state"], name)
         note = first_line(step_note(step))
         return _end(row, step_took(step), step["attempt"], note, step["state"] == "failed")
-    row = _end(_row("asks", name), step_took(step), step["attempt"])
+    row = _end(_row("waiting for input", name), step_took(step), step["attempt"])
     return row.append(f"  {asked_for(ask)}", "yellow")
 
 
 def _step_urgency(step: ExecutionStepDocument) -> int:
-    """Sorts failed and running steps first, and the quiet children of map steps last."""
+    """Rank failed and running steps first, and inactive children of map steps last."""
     urgency = STEP_URGENCY[step["state"]]
     return urgency + len(STEP_URGENCY) if urgency >= URGENT_MAX and step["id"].endswith("]") else urgency
 
 
-def _tree(name: str, status: str, told: str) -> Tree:
-    sign, colour = STYLES[status]
-    head = Text.assemble((f"{sign} ", colour), (name, "bold"), "  ", (status, colour))
-    return Tree(head.append(f"  {told}", "bright_black"), guide_style="bright_black")
+def _tree(name: str, status: str, details: str) -> Tree:
+    symbol, color = STYLES[status]
+    head = Text.assemble((f"{symbol} ", color), (name, "bold"), "  ", (status, color))
+    return Tree(head.append(f"  {details}", "bright_black"), guide_style="bright_black")
 
 
 def _row(state: str, name: str) -> Text:
-    sign, colour = STYLES[state]
+    symbol, color = STYLES[state]
     return (
-        Text(no_wrap=True, overflow="ellipsis").append(f"{sign} ", colour).append(name).append(f"  {state:<9}", colour)
+        Text(no_wrap=True, overflow="ellipsis").append(f"{symbol} ", color).append(name).append(f"  {state:<9}", color)
     )
 
 
-def _end(row: Text, took: str, attempt: int, note: str = "", failed: bool = False) -> Text:
-    row.append(f"  {took:>8}")
+def _end(row: Text, elapsed: str, attempt: int, note: str = "", failed: bool = False) -> Text:
+    row.append(f"  {elapsed:>8}")
     if attempt > 1:
-        row.append(f"  try {attempt}", "yellow")
+        row.append(f"  attempt {attempt}", "yellow")
     return row.append(f"  {note}", "red" if failed else "bright_black") if note else row
 
 
@@ -235,12 +246,14 @@ def _width(texts: Iterable[str]) -> int:
     return max(map(visible_width, texts), default=0)
 
 
-def _most_urgent(rows: Sequence[Row], urgency: Callable[[Row], int], lines: Collection[str], room: int) -> list[Row]:
-    """Chooses as many rows as there is room for, in their order; those in `lines` have their last line below them."""
-    chosen = set[str]()
+def _most_urgent(
+    rows: Sequence[Row], urgency: Callable[[Row], int], lines: Collection[str], available: int
+) -> list[Row]:
+    """Select the most urgent rows that fit, in their original order. Rows in `lines` take two lines."""
+    selected = set[str]()
     for row in sorted(rows, key=urgency):
-        room -= 2 if row["id"] in lines else 1
-        if room < 0 and chosen:
+        available -= 2 if row["id"] in lines else 1
+        if available < 0 and selected:
             break
-        chosen.add(row["id"])
-    return [row for row in rows if row["id"] in chosen]
+        selected.add(row["id"])
+    return [row for row in rows if row["id"] in selected]

@@ -1,4 +1,4 @@
-"""Prints logs by blocks of whole lines: of a gigabyte nobody waits for each line on its own."""
+"""Print logs in blocks of whole lines, because line-by-line processing is too slow for gigabyte logs."""
 
 import json
 import re
@@ -14,50 +14,49 @@ LINE_BYTES_MAX: Final = 256 * 1024
 _TIME: Final = re.compile(r"\n(.{10}T.{12}Z).?")
 _MARKED: Final = re.compile(r"(\n(?:.{10}T.{12}Z.)?)(##\[.*)")
 Print = Callable[[str, str], None]
-"""Prints (job or step, lines of its log)."""
+"""A callback that prints log lines: (job or step name, lines)."""
 
 
 def blocks_of(chunks: Iterable[bytes], offset: int = 0) -> Iterator[tuple[int, str]]:
-    """The lines that each chunk of a log completes, with the offset after them; what is too long for a line is cut."""
-    rest = b""
+    """Yield (end offset, text) for the complete lines in each chunk. Overlong lines are split."""
+    pending = b""
     for chunk in chunks:
-        lines, newline, end = chunk.rpartition(b"\n")
+        lines, newline, tail = chunk.rpartition(b"\n")
         if newline:
-            offset += len(rest) + len(lines) + 1
-            yield offset, (rest + lines).decode(errors="replace")
-            rest = end
+            offset += len(pending) + len(lines) + 1
+            yield offset, (pending + lines).decode(errors="replace")
+            pending = tail
         else:
-            rest += end
-        if len(rest) > LINE_BYTES_MAX:
-            offset += len(rest)
-            yield offset, rest.decode(errors="replace")
-            rest = b""
-    if rest:
-        yield offset + len(rest), rest.decode(errors="replace")
+            pending += tail
+        if len(pending) > LINE_BYTES_MAX:
+            offset += len(pending)
+            yield offset, pending.decode(errors="replace")
+            pending = b""
+    if pending:
+        yield offset + len(pending), pending.decode(errors="replace")
 
 
 def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
-    """The lines that chunks of a log make."""
     return (line for _, block in blocks_of(chunks) for line in block.split("\n"))
 
 
 def printer(run: str, as_json: bool, timestamps: bool, width: int) -> Print:
-    """Prints lines of `run`; with a `width` each follows its name. Threads may share it."""
-    one_at_a_time = threading.Lock()
+    """Return a thread-safe printer for the logs of `run`. If `width` is nonzero, prefix each line with its job."""
+    lock = threading.Lock()
 
     def show(job: str, lines: str) -> None:
         text = _as_json(run, job, lines) if as_json else _readable_block(lines, timestamps)
         if width and not as_json:
             text = text.replace("\n", f"\n{paint(padded(one_line(job), width) + ' |', 'dim')} ")
         if text:
-            with one_at_a_time:
+            with lock:
                 print(text[1:], flush=True)
 
     return show
 
 
 def _readable_block(lines: str, timestamps: bool) -> str:
-    """The lines as people read them, each after a line feed; those that show nothing are left out."""
+    """Format lines for display, each preceded by a newline. Lines with nothing to display are dropped."""
     text = f"\n{lines}"
     if "##[" in text:
         text = _MARKED.sub(_marked, text)
@@ -65,13 +64,13 @@ def _readable_block(lines: str, timestamps: bool) -> str:
     return harmless(_TIME.sub(time, text))
 
 
-def _marked(found: re.Match[str]) -> str:
-    shown = readable(found[2])
-    return "" if shown is None else found[1] + shown
+def _marked(match: re.Match[str]) -> str:
+    text = readable(match[2])
+    return "" if text is None else match[1] + text
 
 
 def _as_json(run: str, job: str, lines: str) -> str:
-    """An object for each line, after a line feed."""
+    """Format each line as a JSON object preceded by a newline."""
     head = json.dumps({"schema": "coterie.log/1", "run": run, "job": job})[:-1]
     objects: list[str] = []
     for line in lines.split("\n"):

@@ -1,4 +1,4 @@
-"""Turns what steps print and write into what people read: a line of a log, and the markdown of summaries."""
+"""Format step output for display: log lines and Markdown summaries."""
 
 import re
 import sys
@@ -15,7 +15,7 @@ _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 def readable(line: str) -> str | None:
-    """The text of a log line without its time, marked by what it is; None where it shows nothing."""
+    """Strip a log line's timestamp and style its marker. Return None if there is nothing to display."""
     text = without_time(line)
     if not text.startswith("##["):
         return text
@@ -25,31 +25,30 @@ def readable(line: str) -> str | None:
         return paint(f"▸ {text.removeprefix(GROUP)}", "bold")
     if text.startswith(DEBUG):
         return paint(text.removeprefix(DEBUG), "dim")
-    for marker, (word, colour) in MARKERS.items():
+    for marker, (label, color) in MARKERS.items():
         if text.startswith(marker):
-            return paint(word + text.removeprefix(marker), colour)
+            return paint(label + text.removeprefix(marker), color)
     return text
 
 
 def without_time(line: str) -> str:
-    """A line of a log less its time."""
     stamped = len(line) >= TIMESTAMP_CHARS - 1 and line[10] == "T" and line[TIMESTAMP_CHARS - 2] == "Z"
     return line[TIMESTAMP_CHARS:] if stamped else line
 
 
 def summaries_text(summaries: Mapping[str, Sequence[str]], named: bool) -> str:
-    """The summaries of each job, `named` under its name, as GitHub shows them; those of blanks are left out."""
+    """Join the jobs' summaries as GitHub does, skipping blank ones. With `named`, add a heading per job."""
     parts: list[str] = []
-    for job, texts in summaries.items():
-        told = [text if text.endswith("\n") else f"{text}\n" for text in texts if text.strip()]
-        if told and named:
+    for job, job_summaries in summaries.items():
+        sections = [text if text.endswith("\n") else f"{text}\n" for text in job_summaries if text.strip()]
+        if sections and named:
             parts.append(f"# {job}\n")
-        parts += told
+        parts += sections
     return "\n".join(parts)
 
 
 def print_markdown(text: str) -> None:
-    """The text, as the place where it goes can show it."""
+    """Render Markdown if stdout supports color, and otherwise print its source."""
     if not colourful(sys.stdout):
         give(text)
         return
@@ -60,17 +59,17 @@ def print_markdown(text: str) -> None:
 
 
 def plain_markdown(text: str) -> str:
-    """The text with its blocks of HTML, such as the tables of `core.summary`, as markdown."""
+    """Convert HTML blocks, such as the tables of `core.summary`, to Markdown."""
     from markdown_it import MarkdownIt
     from markdownify import markdownify
 
     text = _CONTROL.sub("", text.replace("\r\n", "\n"))
     lines = text.split("\n")
     parts: list[str] = []
-    at = 0
+    position = 0
     for token in MarkdownIt().enable("table").parse(text):
         if token.type == "html_block" and token.map is not None:
             start, end = token.map
-            parts += ("\n".join(lines[at:start]), markdownify(token.content, heading_style="ATX").strip("\n"), "")
-            at = end
-    return "\n".join((*parts, *lines[at:]))
+            parts += ("\n".join(lines[position:start]), markdownify(token.content, heading_style="ATX").strip("\n"), "")
+            position = end
+    return "\n".join((*parts, *lines[position:]))

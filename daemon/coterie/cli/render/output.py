@@ -1,4 +1,4 @@
-"""Prints for all commands: data on stdout, talk on stderr, colour only if a terminal shows it."""
+"""Output helpers. Data goes to stdout and messages to stderr; color is used only where it is supported."""
 
 import os
 import sys
@@ -20,16 +20,18 @@ SIGNS = {
     "completed": ("✓", "green"),
     "failed": ("✗", "red"),
     "paused": ("‖", "yellow"),
-    "asks": ("?", "yellow"),
+    "waiting for input": ("?", "yellow"),
+    "waiting for approval": ("?", "yellow"),
     "ready": ("○", "dim"),
     "pending": ("·", "dim"),
 }
 
 
 def colourful(stream: TextIO) -> bool:
-    """May `stream` get colour? NO_COLOR and CLICOLOR=0 say no, CLICOLOR_FORCE yes, else a terminal does.
+    """Return whether to use color on `stream`.
 
-    Source: no-color.org, bixense.com/clicolors.
+    NO_COLOR and CLICOLOR=0 disable color, and CLICOLOR_FORCE enables it. Otherwise, only terminals get color. Sources:
+    no-color.org, bixense.com/clicolors.
     """
     if os.environ.get("NO_COLOR"):
         return False
@@ -38,46 +40,46 @@ def colourful(stream: TextIO) -> bool:
     return os.environ.get("CLICOLOR") != "0" and os.environ.get("TERM") != "dumb" and stream.isatty()
 
 
-def paint(text: str, colour: str, stream: TextIO | None = None) -> str:
-    """`text` in a colour of COLOURS, or as it is where colour is not wanted; without colours of its own."""
+def paint(text: str, color: str, stream: TextIO | None = None) -> str:
+    """Strip escape sequences from `text` and, if the stream supports color, apply one of ANSI_CODES."""
     bare = without_commands(text)
-    return Painted(bare, COLOURS[colour]) if bare and colourful(stream or sys.stdout) else bare
+    return Painted(bare, COLOURS[color]) if bare and colourful(stream or sys.stdout) else bare
 
 
 def print_json(document: Mapping[str, object]) -> None:
-    """Prints a JSON document on one line of stdout."""
+    """Print a JSON document as one line on stdout."""
     print(_json_for(sys.stdout, document), flush=True)
 
 
 def _json_for(stream: TextIO, document: Mapping[str, object]) -> str:
-    """The document; letters that `stream` may not have are escaped, so that programs read them all the same."""
-    import json  # help is shown without
+    """Encode a document, escaping non-ASCII characters unless `stream` is UTF-8."""
+    import json  # Not needed for --help.
 
     return json.dumps(document, ensure_ascii=(stream.encoding or "utf-8").lower() != "utf-8")
 
 
 def show(text: str) -> None:
-    """Prints what programs and people wrote: its colours where they are wanted, and no other say over a terminal."""
+    """Print untrusted text to stdout, with all terminal control sequences removed except supported colors."""
     print(harmless(text), flush=True)
 
 
 def give(text: str, end: str = "\n") -> None:
-    """Prints a name or a file: whole where a program reads it, and as harmless text where a terminal shows it."""
+    """Print a name or file contents: unmodified to a pipe, and sanitized to a terminal."""
     print(harmless(text) if sys.stdout.isatty() else text, end=end, flush=True)
 
 
 def harmless(text: str) -> str:
-    """The text without what would move the cursor, name the window, or reach for the clipboard."""
+    """Remove sequences that could move the cursor, set the window title or access the clipboard."""
     return without_commands(text, colours=colourful(sys.stdout))
 
 
 def say(text: str) -> None:
-    """Talk, which never mixes with data."""
+    """Print a message to stderr, so that it never mixes with data."""
     print(without_commands(text, colours=colourful(sys.stderr)), file=sys.stderr, flush=True)
 
 
 def print_error(error: UserError, as_json: bool) -> None:
-    """The error on stderr: a line and a hint, or one JSON object."""
+    """Print an error to stderr, as a message and a hint or as one JSON object."""
     if as_json:
         document: dict[str, object] = {
             "code": error.code,
@@ -97,7 +99,7 @@ def print_error(error: UserError, as_json: bool) -> None:
 
 
 def _problems(error: UserError) -> list[dict[str, object]]:
-    """The places of a workflow's errors; the class that knows is not imported for commands that cannot meet it."""
+    """Return the positions of a workflow's errors. Uses getattr to avoid importing the error class."""
     return [
         {"message": problem.message, "line": problem.position.line, "column": problem.position.column}
         for problem in getattr(error, "problems", ())
@@ -105,14 +107,14 @@ def _problems(error: UserError) -> list[dict[str, object]]:
 
 
 def status_sign(status: str) -> str:
-    """A sign and the word: the meaning is never in the colour alone."""
-    sign, colour = SIGNS.get(status, ("?", "dim"))
-    return paint(f"{sign} {status}", colour)
+    """Format a status as a symbol and a label, so that its meaning never depends on color alone."""
+    symbol, color = SIGNS.get(status, ("?", "dim"))
+    return paint(f"{symbol} {status}", color)
 
 
 def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], spare: Sequence[str] = ()) -> None:
-    """Prints rows below their headings; a terminal that is too narrow shows them without the `spare` columns."""
-    from coterie.cli.render.table_lines import table_lines  # help is shown without
+    """Print a table. The `spare` columns are dropped if the terminal is too narrow."""
+    from coterie.cli.render.table_lines import table_lines  # Not needed for --help.
 
     shown = [list(map(_cell, row)) for row in rows]
     dim = [paint(heading.upper(), "dim") for heading in headings]
@@ -124,15 +126,15 @@ def _cell(text: str) -> str:
     return Painted(one_line(text.bare), text.code) if isinstance(text, Painted) else one_line(text)
 
 
-def folded(text: str, begins_at: int) -> str:
-    """The text in lines that fit beside what stands left of it, or below where there is little room."""
+def folded(text: str, indent: int) -> str:
+    """Wrap text that starts at column `indent`, or move it to the next line if too little width remains."""
     from coterie.cli.render import table_lines
 
-    return table_lines.folded(text, begins_at, _room())
+    return table_lines.folded(text, indent, _room())
 
 
 def _room() -> int | None:
-    """The columns of the terminal; None where the output goes elsewhere, and stays whole."""
+    """Return the terminal width, or None if stdout is not a terminal and must not be wrapped."""
     if not sys.stdout.isatty():
         return None
     from shutil import get_terminal_size
@@ -141,7 +143,7 @@ def _room() -> int | None:
 
 
 def print_fields(fields: Mapping[str, str]) -> None:
-    """A heading and its value on each line; empty values are left out."""
+    """Print one name and value per line, skipping empty values."""
     width = max(len(name) for name in fields)
     for name, value in fields.items():
         if value:

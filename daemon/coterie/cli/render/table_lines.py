@@ -1,4 +1,4 @@
-"""A table in lines that fit a terminal: columns are left out, cut, folded or put below, in this order of harm."""
+"""Table layout. To fit a terminal, columns are dropped, truncated, wrapped or moved to the next line, in that order."""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -7,67 +7,69 @@ from coterie.cli.render.terminal_text import Painted, cut, padded, visible_width
 
 GAP: Final = 2
 WHOLE_MAX: Final = 16
-"""Columns of this width are never cut: ids must stay whole."""
+"""Columns up to this width are never truncated, so that IDs stay intact."""
 FOLDED_MIN: Final = 24
-"""Narrower than so many columns, a text is harder to read than one on lines of its own."""
+"""Text with less width than this is more readable on separate lines."""
 BELOW: Final = 4
-"""The indentation of those lines."""
+"""The indentation of continuation lines."""
 
 Row = Sequence[str]
 
 
-def table_lines(rows: Sequence[Row], room: int | None, spare: Collection[int] = ()) -> Iterator[str]:
-    """Left-aligned columns, two spaces apart, the first row being the headings.
+def table_lines(rows: Sequence[Row], max_width: int | None, spare: Collection[int] = ()) -> Iterator[str]:
+    """Yield the lines of a table with left-aligned columns two spaces apart. The first row holds the headings.
 
-    With a `room` in columns the table fits it: without empty columns, then without the `spare` ones, the first of them
-    first, then with the widest cut in their middles. A last column of sentences is folded instead.
+    To fit `max_width`, drop the empty columns, then the `spare` columns in order, and then truncate the widest columns
+    in the middle. A wide last column is wrapped instead.
     """
     columns = list(zip(*rows, strict=True))
     widths = [max(map(visible_width, column)) for column in columns]
-    shown = list(range(len(widths)))
-    if room is not None and _taken(widths, shown) > room:
-        shown = [column for column in shown if any(columns[column][1:])]
-    folds = room is not None and widths[shown[-1]] > FOLDED_MIN
-    if room is not None:
+    visible = list(range(len(widths)))
+    if max_width is not None and _taken(widths, visible) > max_width:
+        visible = [column for column in visible if any(columns[column][1:])]
+    wraps_last = max_width is not None and widths[visible[-1]] > FOLDED_MIN
+    if max_width is not None:
         for column in spare:
-            beside = shown[: -1 if folds else None]
-            if column in beside and _taken([min(width, FOLDED_MIN) for width in widths], beside) > room:
-                shown.remove(column)
-        _narrow(widths, shown[: -1 if folds else None], room)
+            inline = visible[: -1 if wraps_last else None]
+            if column in inline and _taken([min(width, FOLDED_MIN) for width in widths], inline) > max_width:
+                visible.remove(column)
+        _narrow(widths, visible[: -1 if wraps_last else None], max_width)
     for row in rows:
-        yield from filter(None, _row_lines(row, widths, shown, room, folds))
+        yield from filter(None, _row_lines(row, widths, visible, max_width, wraps_last))
 
 
 def _taken(widths: Sequence[int], columns: Sequence[int]) -> int:
     return sum(widths[column] for column in columns) + GAP * (len(columns) - 1)
 
 
-def _narrow(widths: list[int], columns: Sequence[int], room: int) -> None:
-    """Makes the widest columns narrower until all fit; where that cannot be, they go on below, and need not be cut."""
-    whole = [min(width, room - BELOW) for width in widths]
-    while (excess := _taken(widths, columns) - room) > 0:
+def _narrow(widths: list[int], columns: Sequence[int], max_width: int) -> None:
+    """Shrink the widest columns until all fit. If they cannot, restore the widths: rows then span several lines."""
+    original = [min(width, max_width - BELOW) for width in widths]
+    while (excess := _taken(widths, columns) - max_width) > 0:
         widest, second, *_ = [*sorted({widths[column] for column in columns}, reverse=True), WHOLE_MAX]
         if widest <= WHOLE_MAX:
-            widths[:] = whole
+            widths[:] = original
             return
-        alike = [column for column in columns if widths[column] == widest]
-        for column in alike:
-            widths[column] = max(widest - -(-excess // len(alike)), second, WHOLE_MAX)
+        tied = [column for column in columns if widths[column] == widest]
+        for column in tied:
+            widths[column] = max(widest - -(-excess // len(tied)), second, WHOLE_MAX)
 
 
-def _row_lines(row: Row, widths: Sequence[int], shown: Sequence[int], room: int | None, folds: bool) -> Iterator[str]:
-    """The columns beside each other, and those that have no room below them."""
-    line, at = "", 0
-    for column in shown:
-        if folds and column == shown[-1]:
-            text = folded(row[column], at, room)
-            yield line.rstrip() + text if text.startswith("\n") else f"{padded(line, at)}{text}".rstrip()
+def _row_lines(
+    row: Row, widths: Sequence[int], visible: Sequence[int], max_width: int | None, wraps_last: bool
+) -> Iterator[str]:
+    """Lay out one row, moving the columns that do not fit to continuation lines."""
+    line, position = "", 0
+    for column in visible:
+        if wraps_last and column == visible[-1]:
+            text = folded(row[column], position, max_width)
+            yield line.rstrip() + text if text.startswith("\n") else f"{padded(line, position)}{text}".rstrip()
             return
-        if room is not None and at > BELOW and at + widths[column] > room:
+        if max_width is not None and position > BELOW and position + widths[column] > max_width:
             yield line.rstrip()
-            line, at = " " * BELOW, BELOW
-        line = padded(line, at) + _cut(row[column], widths[column])
-        at += widths[column] + GAP
+            line, position = " " * BELOW, BELOW
+        line = padded(line, position) + _cut(row[column], widths[column])
+        position += widths[column] + GAP
     yield line.rstrip()
 
 
@@ -75,11 +77,11 @@ def _cut(cell: str, width: int) -> str:
     return str(Painted(cut(cell.bare, width), cell.code)) if isinstance(cell, Painted) else cut(cell, width)
 
 
-def folded(text: str, begins_at: int, room: int | None) -> str:
-    """The text in lines that fit beside what stands left of it, or below where there is little room."""
-    if not text or room is None or room < FOLDED_MIN + BELOW or visible_width(text) <= room - begins_at:
+def folded(text: str, indent: int, max_width: int | None) -> str:
+    """Wrap text that starts at column `indent`, or move it to the next line if too little width remains."""
+    if not text or max_width is None or max_width < FOLDED_MIN + BELOW or visible_width(text) <= max_width - indent:
         return text
     longest = max(map(visible_width, text.split()))
-    if room - begins_at < max(FOLDED_MIN, min(longest, room - BELOW)):
-        return ("\n" + " " * BELOW).join(["", *wrapped(text, room - BELOW)])
-    return ("\n" + " " * begins_at).join(wrapped(text, room - begins_at))
+    if max_width - indent < max(FOLDED_MIN, min(longest, max_width - BELOW)):
+        return ("\n" + " " * BELOW).join(["", *wrapped(text, max_width - BELOW)])
+    return ("\n" + " " * indent).join(wrapped(text, max_width - indent))

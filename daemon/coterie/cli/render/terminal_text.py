@@ -1,4 +1,4 @@
-"""Text as a terminal shows it: what it may contain, how many columns it takes, and how it is cut or folded to fit."""
+"""Sanitize, measure, truncate and wrap text for a terminal."""
 
 import codecs
 import re
@@ -10,33 +10,36 @@ from coterie.formats.lines import COMMANDS, DIRECTIONS
 
 T = TypeVar("T")
 
-# The patterns are compiled when they are first used: most commands need none of them.
+# The patterns are compiled on first use, because most commands need none of them.
 _COLOUR: Final = r"\x1b\[[0-9;:]*m"
 _CONTROL: Final = r"[\x00-\x08\x0b-\x1f\x7f-\x9f]"
-"""With what each command begins: much faster to look for."""
+"""The characters that start a control sequence; much faster to search for than whole sequences."""
 _BREAK: Final = r"[\t\n\u2028\u2029]+"
 _NARROW: Final = r"[ -~\xa0-\u02ff‐-‧■●○✓✗]*"
-"""Characters of one column. Most texts have no others, and need no table of widths."""
+"""Characters that are one column wide. Most text has no others, and needs no width table."""
 _LIKE: Final = {"✓": "+", "✗": "x", "■": "#", "●": "*", "○": "o", "·": ".", "–": "-", "‖": "=", "▸": ">", "…": "..."}
-"""ASCII characters in the place of our own signs, for terminals that are not in UTF-8."""
+"""ASCII replacements for the CLI's symbols, for terminals that do not use UTF-8."""
 
 
 class Painted(str):
-    """A text in its colour, which takes no room."""
+    """Text wrapped in color codes, which have no display width."""
 
     __slots__ = ("bare", "code")
     bare: str
     code: str
 
     def __new__(cls, bare: str, code: str) -> "Painted":
-        """`code` is what ECMA-48 calls a graphic rendition."""
+        """`code` is an ECMA-48 SGR parameter."""
         painted = super().__new__(cls, f"\x1b[{code}m{bare}\x1b[0m")
         painted.bare, painted.code = bare, code
         return painted
 
 
 def take_all_text(stream: TextIO) -> None:
-    """Has a stream replace what it cannot show: a terminal in Latin-1 ends no run, and no odd name of a file."""
+    """Make `stream` replace characters that it cannot encode.
+
+    Otherwise, a Latin-1 terminal or an undecodable file name would abort a run.
+    """
     if isinstance(stream, TextIOWrapper) and (stream.encoding.lower(), stream.errors) != ("utf-8", "surrogateescape"):
         codecs.register_error("coterie", _shown_alike)
         stream.reconfigure(errors="coterie")
@@ -48,43 +51,46 @@ def _shown_alike(error: UnicodeError) -> tuple[str, int]:
 
 
 def without_commands(text: str, colours: bool = False) -> str:
-    """The text without what would move the cursor, name the window or reach for the clipboard; `colours` may stay."""
+    """Remove sequences that could move the cursor, set the window title or access the clipboard.
+
+    With `keep_colors`, color codes are preserved.
+    """
     if text.isprintable() or not re.search(_CONTROL, text):
         return text
-    return re.sub(COMMANDS, lambda found: found[0] if colours and re.fullmatch(_COLOUR, found[0]) else "", text)
+    return re.sub(COMMANDS, lambda match: match[0] if colours and re.fullmatch(_COLOUR, match[0]) else "", text)
 
 
-def text_alone(told: T) -> T:
-    """Removes everything but text from the names and reasons in a daemon's answer."""
-    if isinstance(told, str):
-        return cast(T, without_commands(told))
-    if isinstance(told, Mapping):
-        return cast(T, {text_alone(key): text_alone(value) for key, value in told.items()})
-    return cast(T, list(map(text_alone, told))) if isinstance(told, (list, tuple)) else told
+def text_alone(document: T) -> T:
+    """Recursively strip control sequences from the strings in a daemon response."""
+    if isinstance(document, str):
+        return cast(T, without_commands(document))
+    if isinstance(document, Mapping):
+        return cast(T, {text_alone(key): text_alone(value) for key, value in document.items()})
+    return cast(T, list(map(text_alone, document))) if isinstance(document, (list, tuple)) else document
 
 
 def one_line(text: str) -> str:
-    """A name as one line of nothing but text."""
+    """Reduce a name to one line, without control sequences or direction marks."""
     return text if text.isprintable() else re.sub(DIRECTIONS, "", re.sub(_BREAK, " ", without_commands(text)))
 
 
 def visible_width(text: str) -> int:
-    """The columns that `text` takes in a terminal, colour codes not counted."""
+    """Return the width of `text` in terminal columns, ignoring color codes."""
     bare = re.sub(_COLOUR, "", text) if "\x1b" in text else text
     if re.fullmatch(_NARROW, bare):
         return len(bare)
-    from rich.cells import cell_len  # a table of all characters, that few commands need
+    from rich.cells import cell_len  # Loads a large width table that few commands need.
 
     return cell_len(bare)
 
 
 def padded(text: str, width: int) -> str:
-    """The text and as many blanks as make it so wide."""
+    """Pad `text` with spaces to `width` columns."""
     return text + " " * (width - visible_width(text))
 
 
 def cut(text: str, width: int) -> str:
-    """The text in `width` columns at most: where it is longer, its middle goes, since names differ at both ends."""
+    """Truncate `text` to `width` columns by removing its middle, because names tend to differ at the ends."""
     if visible_width(text) <= width:
         return text
     head = text[: (width - 1) - (width - 1) // 2]
@@ -97,7 +103,7 @@ def cut(text: str, width: int) -> str:
 
 
 def wrapped(text: str, width: int) -> list[str]:
-    """The text in lines of `width` columns, broken between words; what can't be broken sticks out."""
+    """Wrap `text` at word boundaries to `width` columns. Unbreakable words overflow."""
     lines = [""]
     for word in _words(text, width):
         if lines[-1] and visible_width((lines[-1] + word).rstrip()) > width:
@@ -113,4 +119,4 @@ def _words(text: str, width: int) -> Iterator[str]:
         else:
             from rich.cells import chop_cells
 
-            yield from chop_cells(word, width)  # Chinese and Japanese have no blanks between their words
+            yield from chop_cells(word, width)  # Chinese and Japanese have no spaces between words

@@ -21,7 +21,7 @@ ANSWER_BYTES_MAX = 1024 * 1024
 
 
 class NothingAsked(UserError):
-    """The step asks nothing now."""
+    """The step is not waiting for input."""
 
     code = "not-asked"
 
@@ -31,13 +31,18 @@ class NothingAsked(UserError):
 @run_argument
 @text_argument("step")
 @click.argument("values", nargs=-1, metavar="[K=V]...")
-@click.option("--json-file", type=click.Path(path_type=Path), metavar="FILE", help="The answer as JSON; - is stdin.")
+@click.option(
+    "--json-file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Read the answer from a JSON file; use - for stdin.",
+)
 def answer(
     socket: Path | None, as_json: bool, run: str, step: str, values: tuple[str, ...], json_file: Path | None
 ) -> None:
     """Answer the `input` step STEP of an execution.
 
-    Values are read as the form's types. Without any of them the form is asked for field by field, at a terminal.
+    Values are converted to the types of the form's fields. Without values, prompts for each field in the terminal.
     """
     client = client_of(socket)
     execution = find_execution(client, run, "answer")
@@ -51,20 +56,26 @@ def _form(execution: ExecutionDocument, step: str) -> Document:
         if ask["step"] == step:
             form: Document = ask["form"]
             return form
-    asked = [answer_command(execution, ask) for ask in execution["asks"]]
-    hint = f"what is asked: {'; '.join(asked)}" if asked else f"{execution['id']} asks nothing now"
+    commands = [answer_command(execution, ask) for ask in execution["asks"]]
+    hint = (
+        f"steps waiting for input: {'; '.join(commands)}"
+        if commands
+        else f"{execution['id']} has no steps waiting for input"
+    )
     if execution["ended_at"]:
-        hint = f"it has ended ({execution['status']}); again: coterie workflow rerun {short_run(execution['id'])}"
-    raise NothingAsked(f"{step} asks nothing now", hint)
+        hint = f"it has finished ({execution['status']}); to rerun: coterie workflow rerun {short_run(execution['id'])}"
+    raise NothingAsked(f"{step} is not waiting for input", hint)
 
 
 def _answer(form: Document, step: str, values: tuple[str, ...], json_file: Path | None) -> Any:
     if json_file is not None:
         if values:
-            raise UserError("the answer is given twice", "give K=V or --json-file")
-        return json_in(json_file, read_given(json_file, ANSWER_BYTES_MAX, "name a JSON file with --json-file"))
+            raise UserError("K=V and --json-file cannot be used together", "pass only one of them")
+        return json_in(json_file, read_given(json_file, ANSWER_BYTES_MAX, "pass a JSON file with --json-file"))
     if values or not form.get("properties"):
         return filled(form, pairs(values, ""))
     if not sys.stdin.isatty():
-        raise UserError("there is no answer, and no terminal to ask at", f"give K=V; {described(form)}")
+        raise UserError(
+            "no answer was supplied, and there is no terminal to prompt in", f"pass K=V values; {described(form)}"
+        )
     return ask_person(form, step)

@@ -16,13 +16,15 @@ from coterie_protocols.errors import NotFound, UserError
 @daemon_options
 @run_argument
 def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
-    """List the artifacts that the jobs of RUN uploaded."""
-    client, found = _run_of(socket, run)
-    answer = client.artifacts(found)
+    """List the artifacts uploaded by RUN."""
+    client, run_id = _run_of(socket, run)
+    response = client.artifacts(run_id)
     if as_json:
-        print_json(answer)
-    elif answer["artifacts"]:
-        rows = [[each["name"], f"{each['size_bytes']:,}", each["blob"]] for each in answer["artifacts"]]
+        print_json(response)
+    elif response["artifacts"]:
+        rows = [
+            [artifact["name"], f"{artifact['size_bytes']:,}", artifact["blob"]] for artifact in response["artifacts"]
+        ]
         print_table(["name", "bytes", "blob"], rows)
     else:
         say("the run has no artifacts")
@@ -33,41 +35,41 @@ def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
 @run_argument
 @text_argument("name", required=False)
 @click.option(
-    "-o", "--output", type=click.Path(path_type=Path, file_okay=False), default=Path(), help="Where to put the files."
+    "-o", "--output", type=click.Path(path_type=Path, file_okay=False), default=Path(), help="Destination directory."
 )
 def download(socket: Path | None, as_json: bool, run: str, name: str | None, output: Path) -> None:
     """Download the artifact NAME of RUN, or all its artifacts.
 
-    They come from whichever peer has them. Without NAME each artifact has a folder of its own.
+    Artifacts are fetched from any peer that has them. Without NAME, each is extracted into its own subdirectory.
     """
     from coterie.formats.artifact_file import artifact_folders
 
-    client, found = _run_of(socket, run)
-    names = [] if name else [each["name"] for each in client.artifacts(found)["artifacts"]]
-    folders = {name: output} if name else artifact_folders(names, output)
-    if not folders:
-        raise NotFound("the run has no artifacts", "jobs keep files by the action actions/upload-artifact")
-    counts = {each: _fetch(client, found, each, folder) for each, folder in folders.items()}
+    client, run_id = _run_of(socket, run)
+    names = [] if name else [artifact["name"] for artifact in client.artifacts(run_id)["artifacts"]]
+    directories = {name: output} if name else artifact_folders(names, output)
+    if not directories:
+        raise NotFound("the run has no artifacts", "jobs can upload files with actions/upload-artifact")
+    counts = {artifact: _fetch(client, run_id, artifact, directory) for artifact, directory in directories.items()}
     if as_json:
         print_json({"schema": "coterie.download/1", "folder": str(output.resolve()), "files": counts})
         return
-    for each, count in counts.items():
-        say(f"{each}: {count} file{'' if count == 1 else 's'} in {folders[each]}")
+    for artifact, count in counts.items():
+        say(f"{artifact}: {count} file{'' if count == 1 else 's'} in {directories[artifact]}")
 
 
-def _run_of(socket: Path | None, wanted: str) -> tuple[Client, str]:
-    client, document = find_run(socket, wanted)
+def _run_of(socket: Path | None, name: str) -> tuple[Client, str]:
+    client, document = find_run(socket, name)
     if is_execution(document):
-        raise UserError("only runs of GitHub Actions files have artifacts", "see: coterie workflow status")
+        raise UserError("only runs of GitHub Actions workflows have artifacts", "see: coterie workflow status")
     return client, str(document["run"])
 
 
-def _fetch(client: Client, run: str, name: str, folder: Path) -> int:
+def _fetch(client: Client, run: str, name: str, directory: Path) -> int:
     from coterie.formats.artifact_file import unpack_artifact
 
-    folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile(dir=folder, prefix=".artifact-") as archive:
+    directory.mkdir(parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile(dir=directory, prefix=".artifact-") as archive:
         for chunk in client.artifact(run, name):
             archive.write(chunk)
         archive.flush()
-        return unpack_artifact(Path(archive.name), folder)
+        return unpack_artifact(Path(archive.name), directory)

@@ -19,120 +19,125 @@ GOES_ON = frozenset({"queued", "pending", "running", "paused"})
 @click.command("cancel", epilog="Example:  coterie workflow cancel 3fk2 --reason 'wrong branch'")
 @daemon_options
 @run_argument
-@click.option("--reason", default="", help="Why; it is shown to others.")
+@click.option("--reason", default="", help="Reason, shown to other members.")
 def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
-    """Cancel a run: its jobs stop on every peer, and no others start.
+    """Cancel a run.
 
-    An execution has ended when this returns. What had ended before stays as it is, and is told.
+    Its running jobs stop on every peer, and no more jobs start. For an execution, the command waits until it has
+    stopped. A run that has already finished is left unchanged.
 
-    A run that another machine submitted is cancelled there, or on an admin's machine.
+    Only the submitting machine or an admin can cancel a run.
     """
     client = client_of(socket)
-    found = find_target(client, run)
-    name = found["id"] if is_execution(found) else found["run"]
-    if found["status"] not in GOES_ON:
-        document, told = found, _ended(found, name)
-    elif is_execution(found):
+    target = find_target(client, run)
+    name = target["id"] if is_execution(target) else target["run"]
+    if target["status"] not in GOES_ON:
+        document, message = target, _ended(target, name)
+    elif is_execution(target):
         document = client.command(name, "cancel", {"reason": reason})
-        told = f"{document['status']}; go on with: coterie workflow retry {short_run(name)}"
+        message = f"{document['status']}; to continue: coterie workflow retry {short_run(name)}"
     else:
         document = client.cancel(name, reason)
-        told = f"cancelled; follow its end with: coterie workflow watch {short_run(name)}"
+        message = f"cancelled; to watch it stop: coterie workflow watch {short_run(name)}"
     if as_json:
         print_json(document)
     else:
         give(name)
-        say(told)
+        say(message)
 
 
-def _ended(found: RunOrExecutionDocument, name: str) -> str:
-    again = f"run it again: coterie workflow rerun {short_run(name)}"
-    return f"nothing to cancel: it ended {age(found['ended_at'])} ({found['status']}); {again}"
+def _ended(target: RunOrExecutionDocument, name: str) -> str:
+    hint = f"to rerun: coterie workflow rerun {short_run(name)}"
+    return f"nothing to cancel: it finished {age(target['ended_at'])} ({target['status']}); {hint}"
 
 
 @click.command("keep", epilog="Example:  coterie workflow keep last")
 @daemon_options
 @run_argument
-@click.option("--undo", is_flag=True, help="Let them go by age again, like those of other runs.")
+@click.option("--undo", is_flag=True, help="Unpin the run, so that its files expire normally.")
 def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
-    """Keep the files of RUN for good, on all machines that have them.
+    """Pin RUN so that its files never expire on any machine.
 
-    Else its logs, artifacts and source tree go at last, as the setting `keep` of each machine says.
+    Otherwise, its logs, artifacts and source tree eventually expire according to each machine's `keep` setting.
     """
     client = client_of(socket)
-    found = find_target(client, run)
-    if is_execution(found):
+    target = find_target(client, run)
+    if is_execution(target):
         raise UserError(
-            "only runs of GitHub Actions files can be kept", "executions go by the setting engine_keep_days"
+            "only runs of GitHub Actions workflows can be pinned",
+            "the retention of executions is set by engine_keep_days",
         )
-    document = client.keep_run(found["run"], not undo)
+    document = client.keep_run(target["run"], not undo)
     if as_json:
         print_json(document)
     else:
-        say(f"{short_run(document['run'])} {'goes by age again' if undo else 'is kept for good'}")
+        say(f"{'unpinned' if undo else 'pinned'} {short_run(document['run'])}")
 
 
 @click.command("approve", epilog="Example:  coterie workflow approve 3fk2 --job deploy --comment 'after the freeze'")
 @daemon_options
 @optional_run
-@click.option("--job", help="Only this job; else all that wait for this machine.")
-@click.option("--reject", is_flag=True, help="Fail the jobs instead.")
-@click.option("--comment", default="", help="Why; it is shown to others.")
+@click.option("--job", help="Apply only to this job  [default: all that this machine can approve]")
+@click.option("--reject", is_flag=True, help="Reject the jobs, which fails them.")
+@click.option("--comment", default="", help="Comment, shown to other members.")
 def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None, reject: bool, comment: str) -> None:
-    """Approve or reject the jobs of RUN that wait for this machine. Without RUN it is the one that waits.
+    """Approve or reject the jobs of RUN that are waiting for approval.
 
-    `coterie environment set NAME --approver MEMBER` says which jobs wait, and for whom.
+    RUN can be omitted if only one run is waiting for this machine's approval. Configure approvers with `coterie
+    environment set NAME --approver MEMBER`.
     """
     client = client_of(socket)
-    found = find_target(client, run or _waiting(client))
-    if is_execution(found):
-        raise UserError("executions wait for no approval", "answer an `input` step: coterie workflow answer")
-    document = client.approve(found["run"], job, reject, comment)
+    target = find_target(client, run or _waiting(client))
+    if is_execution(target):
+        raise UserError("executions do not use approvals", "to answer an `input` step: coterie workflow answer")
+    document = client.approve(target["run"], job, reject, comment)
     if as_json:
         print_json(document)
         return
-    give(found["run"])
-    say(f"{'rejected' if reject else 'approved'}; follow it with: coterie workflow watch {short_run(found['run'])}")
+    give(target["run"])
+    say(f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {short_run(target['run'])}")
 
 
 def _waiting(client: Client) -> str:
-    """The one run that waits for this machine. Raises UserError where there are several, NotFound for none."""
+    """Return the only run waiting for this machine's approval. Raise NotFound if none, UserError if several."""
     runs: list[str] = client.status().get("approvals", [])
     if not runs:
-        raise NotFound("no run waits for an approval by this machine", "those that wait for others: coterie list")
+        raise NotFound(
+            "no run is waiting for this machine's approval", "to see runs waiting for other approvers: coterie list"
+        )
     if len(runs) > 1:
-        names = " or ".join(map(short_run, runs))  # no commands to copy: whoever wants to reject would approve
+        names = " or ".join(map(short_run, runs))  # No commands to copy: a user who meant to reject might approve.
         raise UserError(
-            f"{len(runs)} runs wait for an approval by this machine",
-            f"name the one that you mean: {names}; to see one: coterie status RUN",
+            f"{len(runs)} runs are waiting for this machine's approval",
+            f"specify one: {names}; to inspect a run: coterie status RUN",
         )
     return runs[0]
 
 
 def _change(socket: Path | None, as_json: bool, run: str, verb: str, body: Document | None = None) -> None:
-    """Gives one command and prints the id of the execution; what it is now, and what comes next, is talk."""
+    """Send a command to an execution and print the result."""
     client = client_of(socket)
-    found = find_execution(client, run, verb)
-    show(client.command(found["id"], verb, body), as_json)
+    target = find_execution(client, run, verb)
+    show(client.command(target["id"], verb, body), as_json)
 
 
 def show(document: ExecutionDocument, as_json: bool) -> None:
-    """Prints the result of a command: the id, or the whole execution as JSON."""
-    from coterie.cli.render.execution_table import next_command  # `cancel` and `approve` do without
+    """Print the execution as JSON, or its ID on stdout and its status and next command on stderr."""
+    from coterie.cli.render.execution_table import next_command  # Not needed by `cancel` and `approve`.
 
     if as_json:
         print_json(document)
         return
     give(document["id"])
-    following = next_command(document)
-    say(document["status"] + (f"; {following[0]}: {following[1]}" if following else ""))
+    suggestion = next_command(document)
+    say(document["status"] + (f"; {suggestion[0]}: {suggestion[1]}" if suggestion else ""))
 
 
 @click.command("pause", epilog="Example:  coterie workflow pause ex-01kajq")
 @daemon_options
 @run_argument
 def pause(socket: Path | None, as_json: bool, run: str) -> None:
-    """Pause an execution: running steps go on, and no others start."""
+    """Pause an execution: running steps continue, but no new ones start."""
     _change(socket, as_json, run, "pause")
 
 
@@ -144,13 +149,16 @@ def resume(socket: Path | None, as_json: bool, run: str) -> None:
     _change(socket, as_json, run, "resume")
 
 
-@click.command("skip", epilog="Example:  coterie workflow skip ex-01kajq publish --reason 'done by hand'")
+@click.command("skip", epilog="Example:  coterie workflow skip ex-01kajq publish --reason 'done manually'")
 @daemon_options
 @run_argument
 @text_argument("step")
-@click.option("--reason", default="", help="Why; it is shown to others.")
+@click.option("--reason", default="", help="Reason, shown to other users.")
 def skip(socket: Path | None, as_json: bool, run: str, step: str, reason: str) -> None:
-    """Skip STEP of an execution: it counts as done, without a result. If it runs, it is stopped."""
+    """Skip STEP of an execution, treating it as done with no result.
+
+    If the step is running, it is stopped.
+    """
     _change(socket, as_json, run, "skip", {"step": step, "reason": reason})
 
 
@@ -159,10 +167,10 @@ def skip(socket: Path | None, as_json: bool, run: str, step: str, reason: str) -
 @run_argument
 @text_argument("step", required=False)
 def retry(socket: Path | None, as_json: bool, run: str, step: str | None) -> None:
-    """Retry STEP of an execution, or all that failed or were cancelled.
+    """Retry STEP of an execution, or all its failed and cancelled steps.
 
-    What had completed stays as it is. RUN is an execution. It runs the source tree that it was submitted with: after a
-    change of code, submit again.
+    Completed steps are not rerun. The execution uses its original source tree, so submit it again to pick up code
+    changes.
     """
     _change(socket, as_json, run, "retry", {} if step is None else {"step": step})
 
@@ -171,9 +179,12 @@ def retry(socket: Path | None, as_json: bool, run: str, step: str | None) -> Non
 @daemon_options
 @run_argument
 @text_argument("name")
-@click.option("--data", metavar="JSON", help="What the step that waits for the signal returns  [default: null]")
+@click.option("--data", metavar="JSON", help="Value returned by the step that receives the signal  [default: null]")
 def signal(socket: Path | None, as_json: bool, run: str, name: str, data: str | None) -> None:
-    """Send the signal NAME to an execution. A step that waits for it takes it, now or later."""
+    """Send the signal NAME to an execution.
+
+    If no step is waiting for the signal yet, it is queued until one is.
+    """
     _change(socket, as_json, run, "signal", {"name": name, "data": _parsed(data)})
 
 
@@ -181,4 +192,6 @@ def _parsed(data: str | None) -> object:
     try:
         return None if data is None else json.loads(data)
     except ValueError as error:
-        raise UserError(f"--data is not JSON: {error}", "a text needs its quotes: --data '\"text\"'") from None
+        raise UserError(
+            f"--data is not valid JSON: {error}", "a JSON string needs double quotes: --data '\"text\"'"
+        ) from None

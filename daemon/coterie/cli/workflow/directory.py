@@ -1,4 +1,4 @@
-"""Goes through the workflows of a folder, as GitHub does: what is wrong with one keeps no other from running."""
+"""Process the workflows in a directory. As on GitHub, an error in one does not prevent the others from running."""
 
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -15,76 +15,78 @@ from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.trigger_filters import decide
 
 PUSH: Final = "push"
-"""The event of a whole folder, if the user names none."""
+"""The default event when a whole directory is run."""
 EXIT_INTERRUPTED: Final = 130
 
 
-def files_in(folder: Path) -> list[Path]:
-    """The workflow files of a folder. Raises UserError where there are none."""
-    files = sorted(file for file in folder.iterdir() if file.suffix in (".yml", ".yaml"))
+def files_in(directory: Path) -> list[Path]:
+    """Return the workflow files in a directory. Raise UserError if there are none."""
+    files = sorted(file for file in directory.iterdir() if file.suffix in (".yml", ".yaml"))
     if not files:
-        raise UserError(f"{folder} has no workflow files", "name a FILE, or another folder")
+        raise UserError(f"{directory} has no workflow files", "pass a FILE or another directory")
     return files
 
 
 def for_each(files: Collection[Path], call: Callable[[Path], int], as_json: bool) -> int:
-    """Calls `call` with each file, and returns the greatest exit code. Errors are told, and the others go on.
+    """Call `call` for each file and return the highest exit code. An error is printed and does not stop the loop.
 
-    Files that the command does not mean are passed over. Raises UserError where that leaves none.
+    Files that the command's options do not select are skipped. Raise UserError if all files are skipped.
     """
     codes: list[int] = []
-    told: set[str] = set()
-    others: list[NotInWorkflow] = []
+    reported: set[str] = set()
+    skipped: list[NotInWorkflow] = []
     for file in files:
         try:
             codes.append(call(file))
         except NotInWorkflow as error:
-            say(f"{file} does not run: {error.message}")
-            others.append(error)
+            say(f"skipping {file}: {error.message}")
+            skipped.append(error)
         except UserError as error:
             if len(files) == 1:
                 raise
-            if error.message not in told:  # what is wrong with an option is so with every file
+            if error.message not in reported:  # an invalid option causes the same error for every file
                 print_error(error, as_json)
-            told.add(error.message)
+            reported.add(error.message)
             codes.append(error.exit_code)
         if EXIT_INTERRUPTED in codes:
             break
     if codes:
         return max(codes)
-    hints = {error.hint for error in others}
-    raise UserError("no workflow is left to run", hints.pop() if len(hints) == 1 else "name a FILE, or another --event")
+    hints = {error.hint for error in skipped}
+    raise UserError("no workflow matches", hints.pop() if len(hints) == 1 else "pass a FILE or another --event")
 
 
-def for_each_started(folder: Path, event: str, payload: Path | None, call: Callable[[Path], int], as_json: bool) -> int:
-    """Calls `call` for each file of a folder that an event starts; `payload` is the file with the event's payload."""
-    git = git_facts(folder)
-    known = {} if payload is None else read_payload(payload)
+def for_each_started(
+    directory: Path, event: str, payload: Path | None, call: Callable[[Path], int], as_json: bool
+) -> int:
+    """Call `call` for each workflow in a directory that `event` triggers. `payload` is the event payload file."""
+    git = git_facts(directory)
+    event_payload = {} if payload is None else read_payload(payload)
 
     def start(file: Path) -> int:
-        _require_start(file, event, known, git)
+        _require_start(file, event, event_payload, git)
         return call(file)
 
-    return for_each(files_in(folder), start, as_json)
+    return for_each(files_in(directory), start, as_json)
 
 
-def jobs_by_file(files: Collection[Path], wanted: Collection[str]) -> dict[Path, tuple[str, ...]]:
-    """The files that have any of the wanted jobs, each with those that it has.
+def jobs_by_file(files: Collection[Path], requested: Collection[str]) -> dict[Path, tuple[str, ...]]:
+    """Map each file to the requested jobs that it contains, omitting files that contain none.
 
-    A file that cannot be read may have those that no other has. Raises UserError for a job that none can have.
+    Jobs found in no file are attributed to the unreadable files. Raise UserError if there are no such files.
     """
-    found = {file: _jobs_in(file) for file in files}
-    known = {name for names in found.values() for name in names or ()}
-    missing = tuple(name for name in wanted if fold(name) not in {fold(each) for each in known})
-    if missing and None not in found.values():
-        raise UserError(f"no workflow has a job {missing[0]!r}", names_like(missing[0], sorted(known)))
+    keys_by_file = {file: _jobs_in(file) for file in files}
+    all_keys = {name for names in keys_by_file.values() for name in names or ()}
+    missing = tuple(name for name in requested if fold(name) not in {fold(key) for key in all_keys})
+    if missing and None not in keys_by_file.values():
+        raise UserError(f"no workflow has a job {missing[0]!r}", names_like(missing[0], sorted(all_keys)))
     if missing:
-        say(f"no workflow that can be read has a job {missing[0]!r}")
-    there = {
-        file: missing if names is None else tuple(name for name in wanted if fold(name) in map(fold, names))
-        for file, names in found.items()
+        say(f"no readable workflow has a job {missing[0]!r}")
+    matches = {
+        file: missing if names is None else tuple(name for name in requested if fold(name) in map(fold, names))
+        for file, names in keys_by_file.items()
     }
-    return {file: names for file, names in there.items() if names}
+    return {file: names for file, names in matches.items() if names}
 
 
 def _jobs_in(file: Path) -> list[str] | None:
@@ -93,14 +95,14 @@ def _jobs_in(file: Path) -> list[str] | None:
 
 
 def _require_start(file: Path, event: str, payload: Mapping[str, Any], git: Mapping[str, str]) -> None:
-    """Raises NotTriggered where the event does not start the workflow; one that cannot be read is told elsewhere."""
+    """Raise NotTriggered if the event does not trigger the workflow. Parse errors are reported elsewhere."""
     workflow, _ = parse_workflow_untrusted(workflow_content(file))
     if workflow is None:
         return
     if event == PUSH and "ref" in git:
         payload = {"ref": git["ref"], **payload}
     if not payload and event in [trigger.event for trigger in workflow.triggers]:
-        return  # nobody knows more of the event
+        return  # without a payload, there is nothing to filter on
     decision = decide(workflow.triggers, event, payload, None)
     if not decision.starts:
         raise NotTriggered(decision.reason)

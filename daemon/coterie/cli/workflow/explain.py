@@ -1,4 +1,4 @@
-"""`coterie workflow explain`: why jobs and steps stand where they do."""
+"""`coterie workflow explain`: explain the states of jobs and steps."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -18,7 +18,7 @@ from coterie.formats.documents import ExplainedStepDocument, JobDocument, Member
 
 DETAIL_LINES_MAX = 20
 UNTOLD = frozenset({"expanded"})
-"""States that explain nothing."""
+"""The kinds of history entries that are not worth showing."""
 
 
 @click.command("explain", epilog="Example:  coterie workflow explain @last-failed")
@@ -26,27 +26,32 @@ UNTOLD = frozenset({"expanded"})
 @run_argument
 @text_argument("step", required=False)
 def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> None:
-    """Explain why steps wait, were skipped or retried, or failed.
+    """Explain why jobs or steps are waiting, were skipped or retried, or failed.
 
-    Of a run of the coterie the same for its jobs.
+    Explains the jobs of a run, or the steps of an execution.
     """
-    client, found = find_run(socket, run)
-    document = client.explain(found["id"], step) if is_execution(found) else explain_run(found, client.members(), step)
+    client, target = find_run(socket, run)
+    document = (
+        client.explain(target["id"], step) if is_execution(target) else explain_run(target, client.members(), step)
+    )
     if as_json:
         print_json(document)
     else:
         print_explanation(document["steps"])
 
 
-def explain_run(run: RunDocument, members: MembersDocument, wanted: str | None) -> Document:
-    """coterie.run-explanation/1, of one job or of all that are not simply done. Raises NotFound."""
+def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
+    """Build coterie.run-explanation/1 for one job, or for all that did not succeed on their first attempt.
+
+    Raise NotFound for an unknown job.
+    """
     jobs = run["jobs"]
-    if wanted is not None:
-        name = find_job(run, wanted)
-        chosen = [job for job in jobs if job["id"] == name]
+    if job_name is not None:
+        name = find_job(run, job_name)
+        selected = [job for job in jobs if job["id"] == name]
     else:
-        chosen = [job for job in jobs if job["status"] != "success" or job["attempt"] > 1]
-    steps = [_explained(job, jobs, members, run["priority"]) for job in chosen]
+        selected = [job for job in jobs if job["status"] != "success" or job["attempt"] > 1]
+    steps = [_explained(job, jobs, members, run["priority"]) for job in selected]
     return {"schema": "coterie.run-explanation/1", "run": run["run"], "steps": steps}
 
 
@@ -61,68 +66,74 @@ def _explained(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDo
 
 
 def _risen(job: JobDocument, priority: float) -> str:
-    """Tells how waiting has raised the priority of a job, if it has."""
-    now = job.get("priority_now")  # an older daemon does not tell it
-    return "" if now is None or now >= priority else f"\nits priority has risen from {priority:g} to {now:g} by waiting"
+    """Describe how waiting has raised a job's priority, or return ""."""
+    current = job.get("priority_now")  # older daemons do not report it
+    return (
+        ""
+        if current is None or current >= priority
+        else f"\npriority raised from {priority:g} to {current:g} while waiting"
+    )
 
 
 def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument) -> str:
     names = peer_names(members)
-    where = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
-    tries = f", try {job['attempt']}: an earlier one failed or its peer was lost" if job["attempt"] > 1 else ""
+    location = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
+    attempt_note = (
+        f", attempt {job['attempt']} (an earlier one failed or its peer was lost)" if job["attempt"] > 1 else ""
+    )
     match job["status"]:
         case "waiting" | "queued":
             return explain_waiting(job, jobs, names)
         case "running":
             since = f" since {clock_time(job['started_at'])}" if job["started_at"] else ""
-            at = f", at step {job['step']!r}" if job["step"] else ""
-            return f"runs{where}{since}{at}{tries}"
+            step_note = f", at step {job['step']!r}" if job["step"] else ""
+            return f"running{location}{since}{step_note}{attempt_note}"
         case "skipped":
             return explain_skipped(job, jobs)
         case _:
-            said = f": {job['reason']}" if job["reason"] else ""
-            return f"ended{where}{said}{tries}"
+            reason = f": {job['reason']}" if job["reason"] else ""
+            return f"finished{location}{reason}{attempt_note}"
 
 
 def print_explanation(steps: list[ExplainedStepDocument]) -> None:
-    """Each step with its state, why, and what happened to it before."""
+    """Print each step's state, reason and history."""
     if not steps:
-        show("every step completed at its first try")
+        show("every step completed on its first attempt")
     for step in text_alone(steps):
-        tries = f"  try {step['attempt']}" if step["attempt"] > 1 else ""
-        show(f"{status_sign(step['state'])}  {paint(step['step'], 'bold')}{paint(tries, 'yellow')}")
-        why = str(step["why"]).removeprefix(f"{step['state']}: ")
-        for line in () if why == step["state"] else why.splitlines():
+        attempt = f"  attempt {step['attempt']}" if step["attempt"] > 1 else ""
+        show(f"{status_sign(step['state'])}  {paint(step['step'], 'bold')}{paint(attempt, 'yellow')}")
+        reason = str(step["why"]).removeprefix(f"{step['state']}: ")
+        for line in () if reason == step["state"] else reason.splitlines():
             show(f"    {folded(line, 4)}")
-        for note in step["history"]:
-            if note["kind"] in UNTOLD:
+        for entry in step["history"]:
+            if entry["kind"] in UNTOLD:
                 continue
-            for line in history_lines(note):
+            for line in history_lines(entry):
                 show(f"    {paint(folded(line, 4), 'dim')}")
 
 
 def history_lines(note: Mapping[str, Any]) -> list[str]:
-    """The lines for a note of a step's history: its time, its kind, and the details that people read."""
-    words = _WORDS.get(note["kind"])
-    told = words(note) if words else str(note["kind"])
+    """Format a history entry as lines: its time, its description and its details."""
+    formatter = _WORDS.get(note["kind"])
+    description = formatter(note) if formatter else str(note["kind"])
     detail = str(note.get("detail") or "").strip().splitlines()
     if len(detail) > DETAIL_LINES_MAX:
         detail = ["...", *detail[-DETAIL_LINES_MAX:]]
-    return [f"{clock_time(note['at'])}  {told}", *(f"          {line}" for line in detail)]
+    return [f"{clock_time(note['at'])}  {description}", *(f"          {line}" for line in detail)]
 
 
 def _failed(note: Mapping[str, Any]) -> str:
-    again = note.get("retry_at")
-    why = note.get("no_retry")
-    then = f"; the next try from {clock_time(again)} on" if again else f"; not tried again: {why}" if why else ""
-    return f"try {note.get('attempt', '?')} failed ({note.get('class', 'failure')}): {_message(note)}{then}"
+    retry_at = note.get("retry_at")
+    reason = note.get("no_retry")
+    suffix = f"; retrying at {clock_time(retry_at)}" if retry_at else f"; not retried: {reason}" if reason else ""
+    return f"attempt {note.get('attempt', '?')} failed ({note.get('class', 'failure')}): {_message(note)}{suffix}"
 
 
 def _message(note: Mapping[str, Any]) -> str:
-    """The error, with the exception's name where that says more: `KeyError: 'x'`."""
+    """Return the error message, prefixed with the exception type if that is informative: `KeyError: 'x'`."""
     message = first_line(str(note.get("message") or note.get("reason") or "no message"))
-    named = note.get("class") == "failure" and note.get("type") and note["type"] != "ExitFailed"
-    return f"{note['type']}: {message}" if named else message
+    include_type = note.get("class") == "failure" and note.get("type") and note["type"] != "ExitFailed"
+    return f"{note['type']}: {message}" if include_type else message
 
 
 def _because(verb: str) -> Callable[[Mapping[str, Any]], str]:
@@ -131,14 +142,16 @@ def _because(verb: str) -> Callable[[Mapping[str, Any]], str]:
 
 _WORDS: dict[str, Callable[[Mapping[str, Any]], str]] = {
     "failed": _failed,
-    "lost": lambda note: f"try {note.get('attempt', '?')} was running when the engine died: run again",
-    "skipped": _because("skipped by a person"),
+    "lost": lambda note: f"attempt {note.get('attempt', '?')} was interrupted by an engine crash; rerunning",
+    "skipped": _because("skipped manually"),
     "cancelled": _because("cancelled"),
-    "reset": lambda note: "tried again by a person",
-    "asked": lambda note: "asked for an answer",
+    "reset": lambda note: "retried manually",
+    "asked": lambda note: "waiting for input",
     "answered": lambda note: "answered",
-    "received": lambda note: "took a signal",
-    "waiting": lambda note: f"waits until {clock_time(note['until'])}" if note.get("until") else "waits for a time",
-    "compensated": lambda note: f"undone: {note.get('state', '')} {note.get('message', '')}".rstrip(": "),
-    "code-changed": lambda note: f"resumed with other code: {', '.join(note.get('functions', ()))}",
+    "received": lambda note: "received a signal",
+    "waiting": lambda note: (
+        f"waiting until {clock_time(note['until'])}" if note.get("until") else "waiting for a timer"
+    ),
+    "compensated": lambda note: f"compensated: {note.get('state', '')} {note.get('message', '')}".rstrip(": "),
+    "code-changed": lambda note: f"resumed with changed code: {', '.join(note.get('functions', ()))}",
 }

@@ -1,4 +1,4 @@
-"""A workflow file on this machine: its text, its plan, the source tree around it, and what git knows of that."""
+"""Read and plan a local workflow file, and collect git metadata about its source tree."""
 
 import os
 import re
@@ -24,13 +24,13 @@ from coterie_protocols.workflow.pull_requests import pull_request_payload
 
 _NONE: Mapping[str, str] = {}
 TITLE_CHARS_MAX: Final = 256
-"""The length of titles on GitHub."""
+"""GitHub's limit on the length of titles."""
 _LOCAL, _REMOTE = "refs/heads/", "refs/remotes/origin/"
 _QUESTIONS: Final = {
     "commit": ("log", "--max-count=1", "--no-show-signature", "--format=%H%n%P%n%s"),
     "ref": ("symbolic-ref", "-q", "HEAD"),
     "config": ("config", "--get-regexp", r"^(remote\.origin\.url|user\.name)$"),
-    "usual": (
+    "branches": (
         *("for-each-ref", "--format=%(refname) %(symref) %(objectname)", f"{_REMOTE}HEAD"),
         *(f"{kind}{name}" for kind in (_LOCAL, _REMOTE) for name in ("main", "master")),
     ),
@@ -40,7 +40,7 @@ _TAG: Final = ("describe", "--tags", "--exact-match")
 
 @dataclass(frozen=True, slots=True)
 class LocalWorkflow:
-    """A file that has been planned; `event` is the one that a submission will name."""
+    """A planned workflow file. `event` is the event that it will be submitted for."""
 
     path: Path
     text: str
@@ -56,9 +56,9 @@ def read_workflow(
     github: Mapping[str, str],
     variables: Mapping[str, str] = _NONE,
 ) -> LocalWorkflow:
-    """Reads and plans a file, and tells its warnings. Raises UserError, and InvalidWorkflow with every problem.
+    """Read and plan a workflow file, and print its warnings. `github` holds the git metadata.
 
-    `github` are the facts of git.
+    Raise UserError if the file is unreadable, and InvalidWorkflow with all validation errors.
     """
     content = workflow_content(path)
     event = event or _usual_event(content, bool(inputs))
@@ -78,16 +78,16 @@ def read_workflow(
 
 
 def _usual_event(content: bytes, has_inputs: bool) -> str:
-    """The event where none is named; any for a file that cannot be read, since planning it tells why."""
+    """Return the default event. For an unparsable file any event will do, because planning reports the error."""
     workflow, _ = parse_workflow_untrusted(content)
     events = [trigger.event for trigger in workflow.triggers] if workflow else []
     return usual_event(events or [DISPATCH], has_inputs)
 
 
 def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
-    """Does any step read the source tree, by checking it out or by an action that lies in it?
+    """Return whether any step needs the source tree, for a checkout or a local action.
 
-    `called` are the texts of reusable workflows, of which any action counts.
+    `called` holds the texts of reusable workflows. Any `uses:` in them counts.
     """
     uses = (step.uses or "" for job in plan.jobs for step in job.steps)
     return any(name.startswith(("actions/checkout@", *HERE)) for name in uses) or any(
@@ -96,70 +96,71 @@ def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
 
 
 def workflows_beside(root: Path, text: str) -> dict[str, str]:
-    """The reusable workflows of the same tree that a workflow calls, directly or not, by the names that it uses.
+    """Return the texts of the local reusable workflows that a workflow calls, transitively, by reference.
 
-    What is not there is left out: the daemon tells it, with its place.
+    Missing files are omitted; the daemon reports them with their position.
     """
-    called = CalledTexts(text if any(here in text for here in HERE) else "")
+    called = CalledTexts(text if any(prefix in text for prefix in HERE) else "")
     for name in called.wanted():
-        found = text_in(root, name) if name.startswith("./") else None
-        if found is not None:
-            called.take(name, found)
+        called_text = text_in(root, name) if name.startswith("./") else None
+        if called_text is not None:
+            called.take(name, called_text)
     return called.texts
 
 
-def git_facts(folder: Path) -> dict[str, str]:
-    """Asks git for sha, ref, ref_name, ref_type, repository, origin (or folder), default_branch and actor, and for what
-    a pull request of the commit would have: title and base_sha. Outside a work tree there is only the folder."""
-    questions = dict(_QUESTIONS)
-    top = os.path.realpath(folder)
-    if not (folder / ".git").exists():
-        questions["folder"] = ("rev-parse", "--show-toplevel")
-    with ThreadPoolExecutor(len(questions)) as pool:  # most of each is the start of a process
-        answers = pool.map(partial(_answer, folder), questions.values())
-    told = dict(zip(questions, answers, strict=True))
-    top = told.get("folder") or top
-    config = dict(line.partition(" ")[::2] for line in told["config"].splitlines())  # of several values the last counts
+def git_facts(directory: Path) -> dict[str, str]:
+    """Query git for sha, ref, ref_name, ref_type, repository, origin (or `folder`), default_branch and actor.
+
+    Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
+    `folder` is returned.
+    """
+    queries = dict(_QUESTIONS)
+    root = os.path.realpath(directory)
+    if not (directory / ".git").exists():
+        queries["folder"] = ("rev-parse", "--show-toplevel")
+    with ThreadPoolExecutor(len(queries)) as pool:  # process startup dominates each query
+        outputs = pool.map(partial(_answer, directory), queries.values())
+    results = dict(zip(queries, outputs, strict=True))
+    root = results.get("folder") or root
+    config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
     url = config.get("remote.origin.url", "")
-    names = repository_facts(names_of(top, url))
-    if not told["commit"]:
+    names = repository_facts(names_of(root, url))
+    if not results["commit"]:
         return {name: value for name, value in names.items() if value}
-    sha, parents, title = (*told["commit"].split("\n"), "", "")[:3]
-    default, base = _default_branch(told["usual"])
-    ref = told["ref"]
-    tag = "" if ref else ask_git(folder, *_TAG)
+    sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
+    default, base = _default_branch(results["branches"])
+    ref = results["ref"]
+    tag = "" if ref else ask_git(directory, *_TAG)
     facts = {
         "sha": sha,
         "ref": ref or (f"refs/tags/{tag}" if tag else ""),
         "ref_name": ref.removeprefix("refs/heads/") or tag,
         "ref_type": "branch" if ref else "tag" if tag else "",
-        "repository": repository_of(url, top),
+        "repository": repository_of(url, root),
         **names,
         "default_branch": default,
-        "base_sha": base if base != sha else parents.partition(" ")[0],  # there is always something new
+        "base_sha": base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
         "title": title[:TITLE_CHARS_MAX],
-        "actor": "-".join(
-            re.findall(r"[^\W_]+", config.get("user.name", ""))
-        ),  # on GitHub a login, which has no blanks
+        "actor": "-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
     }
     return {name: value for name, value in facts.items() if value}
 
 
-def _default_branch(listed: str) -> tuple[str, str]:
-    """The default branch of the origin, else the first branch here with a usual name; and its newest commit."""
-    refs = {name: (target, commit) for name, target, commit in (line.split(" ") for line in listed.splitlines())}
+def _default_branch(ref_listing: str) -> tuple[str, str]:
+    """Return the name and head commit of the origin's default branch, or else of a local main or master."""
+    refs = {name: (target, commit) for name, target, commit in (line.split(" ") for line in ref_listing.splitlines())}
     target, commit = refs.get(f"{_REMOTE}HEAD", ("", ""))
     if target:
         return target.removeprefix(_REMOTE), commit
-    usual = next((name for name in refs if name.startswith(_LOCAL)), "")
-    name = usual.removeprefix(_LOCAL)
-    return name, refs[f"{_REMOTE}{name}" if f"{_REMOTE}{name}" in refs else usual][1] if usual else ""
+    local_ref = next((name for name in refs if name.startswith(_LOCAL)), "")
+    name = local_ref.removeprefix(_LOCAL)
+    return name, refs[f"{_REMOTE}{name}" if f"{_REMOTE}{name}" in refs else local_ref][1] if local_ref else ""
 
 
-def _answer(folder: Path, question: tuple[str, ...]) -> str:
-    return ask_git(folder, *question)
+def _answer(directory: Path, query: tuple[str, ...]) -> str:
+    return ask_git(directory, *query)
 
 
-def repository_of(url: str, folder: str) -> str:
-    """`owner/name` of an origin such as git@host:owner/name.git; without one the folder's name alone."""
-    return repository_in(url) or folder.rsplit("/", 1)[-1]
+def repository_of(url: str, directory: str) -> str:
+    """Return `owner/name` for an origin such as git@host:owner/name.git, or else the directory's name."""
+    return repository_in(url) or directory.rsplit("/", 1)[-1]

@@ -1,4 +1,4 @@
-"""Follows runs and executions in threads of their own, so that the command itself is free to draw."""
+"""Follow runs and executions on background threads, leaving the main thread free to render."""
 
 import contextlib
 import queue
@@ -18,65 +18,65 @@ from coterie_protocols.errors import TryLater, UserError
 T = TypeVar("T")
 RUN_ENDED = frozenset({"success", "failure", "cancelled"})
 JOB_ENDED = RUN_ENDED | {"skipped"}
-LOOK_S = 1.0  # so often a follower looks again where it is told nothing
+LOOK_S = 1.0  # how often a follower rechecks when there are no events
 STEPS_FIRST_MAX = 1000
 STEPS_KEPT_MAX = 5000
 
 
 OnAsk = Callable[[AskDocument], None]
-"""Answers a question: {step, form, deadline_at}."""
+"""A callback that answers an input request: {step, form, deadline_at}."""
 
 
 class ChangeCounter:
-    """Counts changes, and wakes the threads that wait for one. They see what `change` did as a whole."""
+    """A version counter that wakes waiting threads. Changes made through `notify` are atomic for readers."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Not a Condition: a Ctrl-C inside its wait can leave the lock unheld, and the exit of `with` then fails.
+        # Not a Condition: Ctrl-C during its wait can leave the lock released, which makes leaving `with` fail.
         self._waiting: list[queue.SimpleQueue[None]] = []
         self._version = 1
         self._error: UserError | None = None
 
-    def change(self, act: Callable[[], None] | None = None, error: UserError | None = None) -> None:
-        """Does `act`, and wakes who waits. An error stays until the end."""
+    def change(self, action: Callable[[], None] | None = None, error: UserError | None = None) -> None:
+        """Call `action` under the lock and wake all waiters. An error, once set, is never cleared."""
         with self._lock:
-            if act is not None:
-                act()
+            if action is not None:
+                action()
             self._error = error or self._error
             self._version += 1
-            for bell in self._waiting:
-                bell.put(None)
+            for waiter in self._waiting:
+                waiter.put(None)
             self._waiting.clear()
 
-    def look(self, act: Callable[[], T]) -> T:
-        """Returns the result of `act`, called while nothing is changed."""
+    def look(self, action: Callable[[], T]) -> T:
+        """Call `action` under the lock and return its result."""
         with self._lock:
-            return act()
+            return action()
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, UserError | None]:
-        """The version once it is later than `seen`, or after `timeout_s`, and the error that ended the news."""
-        bell = queue.SimpleQueue[None]()
+        """Wait up to `timeout_s` for a version after `seen`. Return the version and the stream's error, if any."""
+        waiter = queue.SimpleQueue[None]()
         with self._lock:
             if self._version <= seen and self._error is None:
-                self._waiting.append(bell)
+                self._waiting.append(waiter)
             else:
-                bell.put(None)
+                waiter.put(None)
         with contextlib.suppress(queue.Empty):
-            bell.get(timeout=timeout_s)
+            waiter.get(timeout=timeout_s)
         with self._lock:
-            if bell in self._waiting:
-                self._waiting.remove(bell)
+            if waiter in self._waiting:
+                self._waiting.remove(waiter)
             return self._version, self._error
 
     def read(self, follow: Callable[[], None]) -> None:
-        """Has a thread of its own read the news; it dies with the command, and its error is kept for who waits."""
+        """Run `follow` on a daemon thread, and pass any error to the waiters."""
 
         def run() -> None:
             try:
                 follow()
             except UserError as error:
                 self.change(error=error)
-            except Exception as error:  # noqa: BLE001 - handed to the thread that waits, with its traceback
+            except Exception as error:  # noqa: BLE001 - passed to the waiting thread with its traceback
                 bug = TryLater(f"following the run failed: {error!r}", "this is a bug; please report it")
                 bug.__cause__ = error
                 self.change(error=bug)
@@ -85,7 +85,7 @@ class ChangeCounter:
 
 
 class RunFollower:
-    """The newest state of a run. The thread that reads is a daemon and dies with the command."""
+    """The latest state of a run, kept up to date by a daemon thread."""
 
     def __init__(self, client: Client, run: str) -> None:
         self._client = client
@@ -95,13 +95,13 @@ class RunFollower:
 
     @property
     def run(self) -> RunDocument:
-        """The run as it is now."""
+        """The latest run document."""
         return self._run
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
-        """(version, run) once there is a version later than `seen`, or as it was after `timeout_s`.
+        """Wait up to `timeout_s` for a version after `seen`, and return (version, run).
 
-        Raises the UserError that ended the stream.
+        Raise the UserError that ended the event stream, unless the run has finished.
         """
         version, error = self._changes.after(seen, timeout_s)
         if error is not None and self._run["status"] not in RUN_ENDED:
@@ -109,7 +109,7 @@ class RunFollower:
         return version, self._run
 
     def touch(self) -> None:
-        """Makes waiters look again, say because a log has a new line."""
+        """Wake the waiters, for example because a log has a new line."""
         self._changes.change()
 
     def _follow(self) -> None:
@@ -124,54 +124,53 @@ class RunFollower:
 
 
 class ExecutionSource(Protocol):
-    """Tells of one execution."""
+    """A source of events, steps and output for one execution."""
 
     def events(self) -> Iterator[tuple[str, Any]]:
-        """("execution", coterie.execution/1) first, then also ("step", a step), as they change, until it has ended."""
+        """Yield ("execution", coterie.execution/1) first, then "execution" and "step" events until it finishes."""
         ...
 
     def steps(self) -> Iterator[ExecutionStepDocument]:
-        """The first of its steps as they are now, STEPS_FIRST_MAX at most."""
+        """Return the current state of the first INITIAL_STEPS_MAX steps."""
         ...
 
     def lines(self, step: str) -> Iterator[str]:
-        """The output of a step's newest attempt, until that ends."""
+        """Yield the output of a step's latest attempt until that attempt finishes."""
         ...
 
 
 class DaemonSource:
-    """An execution in the daemon."""
+    """An `ExecutionSource` for an execution in the daemon."""
 
     def __init__(self, client: Client, execution: str) -> None:
         self._client = client
         self.execution = execution
 
     def events(self) -> Iterator[tuple[str, Any]]:
-        """The events of the daemon. Raises StreamEnded when it goes away."""
+        """Yield the daemon's events. Raise StreamEnded if the daemon disconnects."""
         return self._client.execution_events(self.execution)
 
     def steps(self) -> Iterator[ExecutionStepDocument]:
-        """Its first steps."""
         return islice(self._client.all_steps(self.execution), STEPS_FIRST_MAX)
 
     def lines(self, step: str) -> Iterator[str]:
-        """Raises Refused where there is no log."""
+        """Yield the step's output. The daemon rejects the request if there is no log."""
         chunks = self._client.step_log(self.execution, step, None, True)
         return lines_of(chunks)
 
 
-def new_asks(execution: ExecutionDocument, asked: set[str]) -> list[AskDocument]:
-    """The questions that are new; `asked` is kept up to date."""
-    new = [ask for ask in execution["asks"] if ask["step"] not in asked]
-    asked.clear()
-    asked.update(ask["step"] for ask in execution["asks"])
+def new_asks(execution: ExecutionDocument, seen_steps: set[str]) -> list[AskDocument]:
+    """Return the input requests whose steps are not in `seen_steps`, and update that set."""
+    new = [ask for ask in execution["asks"] if ask["step"] not in seen_steps]
+    seen_steps.clear()
+    seen_steps.update(ask["step"] for ask in execution["asks"])
     return new
 
 
 class ExecutionFollower:
-    """The state of a live picture. `last` has the last lines of steps whose lines come as events.
+    """The state behind an execution's live view. `last` holds each step's last line from "line" events.
 
-    Of executions with very many steps those that ended first are forgotten.
+    Beyond TRACKED_STEPS_MAX steps, those that finished first are dropped.
     """
 
     def __init__(self, source: ExecutionSource) -> None:
@@ -183,9 +182,9 @@ class ExecutionFollower:
         self._changes.read(self._follow)
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, ExecutionDocument | None, list[ExecutionStepDocument]]:
-        """(version, execution, steps in their order) once there is a later version, or as it was after `timeout_s`.
+        """Wait up to `timeout_s` for a version after `seen`, and return (version, execution, sorted steps).
 
-        Before the first news there is no execution. Raises the UserError that ended the news.
+        The execution is None before the first event. Raise the UserError that ended the event stream.
         """
         version, error = self._changes.after(seen, timeout_s)
         execution = self._execution
@@ -194,7 +193,7 @@ class ExecutionFollower:
         return version, execution, in_order(self._changes.look(lambda: list(self._steps.values())))
 
     def touch(self) -> None:
-        """Makes who waits look again, say because a log has a new line."""
+        """Wake the waiters, for example because a log has a new line."""
         self._changes.change()
 
     def _follow(self) -> None:
@@ -210,10 +209,10 @@ class ExecutionFollower:
 
     def _now(self, execution: ExecutionDocument | None, steps: list[ExecutionStepDocument]) -> None:
         for step in steps:
-            self._steps.pop(step["id"], None)  # so that the order is that of the last change
+            self._steps.pop(step["id"], None)  # keeps the steps ordered by last change
             self._steps[step["id"]] = step
         if len(self._steps) > STEPS_KEPT_MAX:
-            over = (name for name, step in self._steps.items() if step["state"] in STEP_ENDED)
-            for name in list(over)[: len(self._steps) - STEPS_KEPT_MAX]:
+            finished = (name for name, step in self._steps.items() if step["state"] in STEP_ENDED)
+            for name in list(finished)[: len(self._steps) - STEPS_KEPT_MAX]:
                 del self._steps[name]
         self._execution = execution or self._execution

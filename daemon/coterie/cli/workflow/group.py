@@ -1,50 +1,50 @@
-"""`coterie workflow`: the list of its commands, which are in the files beside this one."""
+"""The command table of `coterie workflow`. The commands are in the sibling modules."""
 
 import click
 
 from coterie.cli.lazy import LazyGroup
 
 COMMANDS = {
-    "Right here, without a daemon": {
-        "run": ("coterie.cli.workflow.run:run", "Run FILE right here, without a daemon."),
+    "Local (no daemon needed)": {
+        "run": ("coterie.cli.workflow.run:run", "Run FILE locally, without a daemon."),
         "plan": (
             "coterie.cli.workflow.plan:plan",
             "Show what a run of FILE would do.",
         ),
         "tags": (
             "coterie.cli.workflow.tags:tags",
-            "Say which workflows run peer to peer, which on GitHub, and why.",
+            "Show which workflows run peer to peer, which on GitHub, and why.",
         ),
     },
     "On the coterie": {
         "submit": ("coterie.cli.workflow.submit:submit", "Submit a run of the workflow FILE."),
-        "list": ("coterie.cli.workflow.listing:list_", "List runs, the newest first."),
+        "list": ("coterie.cli.workflow.listing:list_", "List runs, newest first."),
         "status": (
             "coterie.cli.workflow.status:status",
-            "Show one run with its jobs, or one execution with its steps.",
+            "Show a run with its jobs, or an execution with its steps.",
         ),
-        "watch": ("coterie.cli.workflow.watch:watch", "Follow RUN to its end; the exit code is its result."),
-        "logs": ("coterie.cli.workflow.logs:logs", "Print the output of JOB in RUN, or of all its jobs."),
+        "watch": ("coterie.cli.workflow.watch:watch", "Watch RUN until it finishes, and exit with its result."),
+        "logs": ("coterie.cli.workflow.logs:logs", "Print the logs of JOB in RUN, or of all its jobs."),
         "explain": (
             "coterie.cli.workflow.explain:explain",
-            "Explain why steps wait, were skipped or retried, or failed.",
+            "Explain why jobs or steps are waiting, were skipped or retried, or failed.",
         ),
         "cancel": ("coterie.cli.workflow.control:cancel", "Cancel a run."),
         "approve": (
             "coterie.cli.workflow.control:approve",
-            "Approve or reject the jobs of RUN that wait for this machine.",
+            "Approve or reject the jobs of RUN that are waiting for approval.",
         ),
         "rerun": (
             "coterie.cli.workflow.rerun:rerun",
-            "Run an ended RUN again, as a new run.",
+            "Rerun a finished RUN as a new run.",
         ),
         "keep": (
             "coterie.cli.workflow.control:keep",
-            "Keep the files of RUN for good, on all machines that have them.",
+            "Pin RUN so that its files never expire on any machine.",
         ),
         "artifacts": (
             "coterie.cli.workflow.artifacts:artifacts",
-            "List the artifacts that the jobs of RUN uploaded.",
+            "List the artifacts uploaded by RUN.",
         ),
         "download": (
             "coterie.cli.workflow.artifacts:download",
@@ -52,19 +52,19 @@ COMMANDS = {
         ),
         "summary": (
             "coterie.cli.workflow.logs:summary",
-            "Show what the steps of RUN, or of one JOB, wrote to GITHUB_STEP_SUMMARY.",
+            "Show the GITHUB_STEP_SUMMARY of RUN, or of one JOB.",
         ),
     },
-    "What starts by itself": {
-        "register": ("coterie.cli.workflow.register:register", "Start the workflow FILE by its schedule and events."),
-        "registered": ("coterie.cli.workflow.registrations:registered", "List the workflows that start by themselves."),
+    "Schedules and events": {
+        "register": ("coterie.cli.workflow.register:register", "Register FILE to run on its schedule and events."),
+        "registered": ("coterie.cli.workflow.registrations:registered", "List the registered workflows."),
         "unregister": (
             "coterie.cli.workflow.registrations:unregister",
-            "Stop starting the workflow NAME by its schedule and events.",
+            "Stop running the workflow NAME on its schedule and events.",
         ),
         "trigger": (
             "coterie.cli.workflow.trigger:trigger",
-            "Start every workflow that listens to EVENT.",
+            "Start every workflow that EVENT triggers.",
         ),
     },
     "Executions: runs of `coterie: 1` files on this machine": {
@@ -72,20 +72,20 @@ COMMANDS = {
         "signal": ("coterie.cli.workflow.control:signal", "Send the signal NAME to an execution."),
         "pause": (
             "coterie.cli.workflow.control:pause",
-            "Pause an execution: running steps go on, and no others start.",
+            "Pause an execution: running steps continue, but no new ones start.",
         ),
         "resume": ("coterie.cli.workflow.control:resume", "Resume a paused execution."),
         "retry": (
             "coterie.cli.workflow.control:retry",
-            "Retry STEP of an execution, or all that failed or were cancelled.",
+            "Retry STEP of an execution, or all its failed and cancelled steps.",
         ),
         "skip": (
             "coterie.cli.workflow.control:skip",
-            "Skip STEP of an execution: it counts as done, without a result.",
+            "Skip STEP of an execution, treating it as done with no result.",
         ),
         "timeline": (
             "coterie.cli.workflow.metrics:timeline",
-            "Show when each step of an execution waited, ran and ended.",
+            "Show when each step of an execution waited, ran and finished.",
         ),
         "metrics": (
             "coterie.cli.workflow.metrics:metrics",
@@ -103,13 +103,13 @@ SYNONYMS = {
     "kill": "cancel",
     "validate": "plan",
 }
-"""The names that other tools use for these commands."""
+"""Other tools' names for these commands."""
 
 
-@click.group("workflow", cls=LazyGroup, where=COMMANDS, synonyms=SYNONYMS)
+@click.group("workflow", cls=LazyGroup, sections=COMMANDS, synonyms=SYNONYMS)
 def workflow() -> None:
-    """Run workflows here or on the coterie, and look at their runs.
+    """Run workflows locally or on the coterie, and inspect their runs.
 
-    FILE is a GitHub Actions workflow, or a file of Coterie's own that begins with `coterie: 1`. RUN is what `list`
-    shows, or its unique beginning, or `last`: the newest that was begun on this machine.
+    FILE is a GitHub Actions workflow, or a native workflow that starts with `coterie: 1`. RUN is an ID shown by `list`,
+    a unique prefix of one, or `last` for the newest run started from this machine.
     """

@@ -17,12 +17,14 @@ from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecu
 
 @click.command("list", epilog="Example:  coterie workflow list --limit 5")
 @daemon_options
-@click.option("--limit", default=20, show_default=True, type=click.IntRange(1, 1000), help="How many at most.")
+@click.option(
+    "--limit", default=20, show_default=True, type=click.IntRange(1, 1000), help="Maximum number of runs to list."
+)
 def list_(socket: Path | None, as_json: bool, limit: int) -> None:
-    """List runs, the newest first: of the coterie, of this machine's engine, and those that `coterie run` kept here.
+    """List runs, newest first.
 
-    The last are of the kind `local`, and are listed without a daemon too. With --json executions are in `executions`,
-    and local runs and executions in `local`.
+    Includes the coterie's runs, this machine's executions, and the local runs of `coterie run`. Local runs are listed
+    even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
     """
     local = LocalClient().newest(limit)
     try:
@@ -31,22 +33,22 @@ def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     except DaemonNotRunning as error:
         if not local:
             raise
-        say(f"{error.message}; these ran on this machine alone")
+        say(f"{error.message}; showing only local runs")
         document, executions = {"runs": [], "schema": "coterie.runs/1"}, []
     if as_json:
         print_json({**document, "executions": executions, "local": local})
         return
-    listed: list[RunOrExecutionDocument] = [*document["runs"], *executions, *local]
-    rows = sorted(map(_row, listed), reverse=True)[:limit]
+    documents: list[RunOrExecutionDocument] = [*document["runs"], *executions, *local]
+    rows = sorted(map(_row, documents), reverse=True)[:limit]
     if not rows:
         say("no runs yet; submit one: coterie workflow submit FILE --watch")
         return
-    headings = ["run", "kind", "status", "workflow", "event", "done", "submitted", "took"]
-    print_table(headings, [row for _, row in rows], spare=["done", "event", "took", "kind"])
+    headings = ["run", "kind", "status", "workflow", "event", "done", "submitted", "duration"]
+    print_table(headings, [row for _, row in rows], spare=["done", "event", "duration", "kind"])
 
 
 def _row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
-    """The start of the run, and its cells."""
+    """Return the submission time, for sorting, and the row's cells."""
     if is_execution(document):
         return document["created_at"], _execution(document)
     return document["submitted_at"], _run(document)
@@ -54,14 +56,14 @@ def _row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
 
 def _run(run: RunDocument) -> list[str]:
     jobs = run["jobs"]
-    ended = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
+    finished = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
     return [
         short_run(run["run"]),
         "local" if "folder" in run else "run",
-        status_sign("asks" if is_waiting_for_approval(run) else run["status"]),
+        status_sign("waiting for approval" if is_waiting_for_approval(run) else run["status"]),
         f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
         run["event"],
-        count(len(jobs), "job") if ended == len(jobs) else f"{ended} of {count(len(jobs), 'job')}",
+        count(len(jobs), "job") if finished == len(jobs) else f"{finished} of {count(len(jobs), 'job')}",
         age(run["submitted_at"]),
         duration(seconds_between(run["submitted_at"], run["ended_at"])),
     ]
@@ -71,7 +73,7 @@ def _execution(execution: ExecutionDocument) -> list[str]:
     return [
         short_run(execution["id"]),
         "local" if "folder" in execution else "execution",
-        status_sign("asks" if execution["asks"] else execution["status"]),
+        status_sign("waiting for input" if execution["waiting for input"] else execution["status"]),
         execution["workflow"],
         "",
         steps_done(execution["counts"]),

@@ -1,4 +1,4 @@
-"""`coterie workflow logs` and `summary`: what the jobs of a run, or the steps of an execution, printed and wrote."""
+"""`coterie workflow logs` and `summary`: the output and step summaries of runs and executions."""
 
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -20,8 +20,8 @@ from coterie.client.calls.client_executions import ENDED
 from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument
 from coterie_protocols.errors import TryLater, UserError
 
-FOLLOWED_MAX = 32  # logs that are read at a time
-RETRY_S = 0.5  # until a log shows up: its peer may be about to open it
+FOLLOWED_MAX = 32  # logs that are followed concurrently
+RETRY_S = 0.5  # retry interval while the peer has not opened the log yet
 NOT_FOUND = 5
 PASSING = (NOT_FOUND, 75)  # not-found and try-later
 
@@ -30,25 +30,27 @@ PASSING = (NOT_FOUND, 75)  # not-found and try-later
 @daemon_options
 @run_argument
 @text_argument("job", required=False)
-@click.option("-f", "--follow", is_flag=True, help="Go on until the jobs have ended.")
-@click.option("--attempt", type=click.IntRange(1), help="An earlier try  [default: the one that counts]")
-@click.option("-t", "--timestamps", is_flag=True, help="Print when each line was written.")
+@click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
+@click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
+@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
 def logs(
     socket: Path | None, as_json: bool, run: str, job: str | None, follow: bool, attempt: int | None, timestamps: bool
 ) -> None:
-    """Print the output of JOB in RUN, or of all its jobs. Of an execution the same for its steps.
+    """Print the logs of JOB in RUN, or of all its jobs.
 
-    Without JOB each line follows its job's name. GitHub's markers are shown as headings; --json prints
-    one object a line (coterie.log/1) and leaves them in.
+    For an execution, JOB is a step. Without JOB, each line is prefixed with its job's name. GitHub's log markers are
+    shown as headings. With --json, prints one object per line (coterie.log/1) and keeps the markers.
     """
     if attempt is not None and job is None:
         raise UserError("--attempt needs a JOB", f"{click.get_current_context().command_path} RUN JOB --attempt N")
     client, document = find_run(socket, run)
     if is_execution(document):
-        if "folder" in document:  # it ran, or runs, in a terminal of its own
+        if "folder" in document:  # a local run, which prints to its own terminal
             follow = False
             if job is None and document["status"] == "running":
-                raise TryLater("it is still running, and only the output of one STEP can be read", "name the STEP")
+                raise TryLater(
+                    "the execution is still running, so only one step's log can be read at a time", "specify the STEP"
+                )
         print_logs(StepLogSource(client, document), job, attempt, follow, as_json, timestamps)
         return
     name = None if job is None else find_job(document, job)
@@ -60,32 +62,32 @@ def logs(
 @run_argument
 @text_argument("job", required=False)
 def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> None:
-    """Show what the steps of RUN, or of one JOB, wrote to GITHUB_STEP_SUMMARY.
+    """Show the GITHUB_STEP_SUMMARY of RUN, or of one JOB.
 
-    At a terminal the markdown is rendered; elsewhere it is printed as it is.
+    The Markdown is rendered in a terminal, and printed as is otherwise.
     """
     client, document = find_run(socket, run)
     if is_execution(document):
-        raise UserError("only runs of GitHub Actions files have summaries", "see: coterie workflow status")
-    wanted = None if job is None else find_job(document, job)
-    answer = client.run_steps(document["run"], summaries=True)
-    jobs = [each for each in answer["jobs"] if wanted in (None, each["id"])]
+        raise UserError("only runs of GitHub Actions workflows have summaries", "see: coterie workflow status")
+    job_id = None if job is None else find_job(document, job)
+    response = client.run_steps(document["run"], summaries=True)
+    jobs = [entry for entry in response["jobs"] if job_id in (None, entry["id"])]
     if as_json:
-        print_json({**answer, "jobs": jobs})
+        print_json({**response, "jobs": jobs})
         return
-    for each in jobs:
-        if each["missing"]:
-            say(f"{each['id']}: {each['missing']}")
-    summaries = {each["id"]: [step["summary"] or "" for step in each["steps"]] for each in jobs}
+    for entry in jobs:
+        if entry["missing"]:
+            say(f"{entry['id']}: {entry['missing']}")
+    summaries = {entry["id"]: [step["summary"] or "" for step in entry["steps"]] for entry in jobs}
     text = summaries_text(summaries, named=len(jobs) > 1)
     if text:
         print_markdown(text)
     else:
-        say("the steps left no summary")
+        say("no step wrote a summary")
 
 
 class LoggedPart(NamedTuple):
-    """A job or a step. `attempt` is its newest, 0 before the first; `begun`: that may have a log."""
+    """A job or a step. `attempt` is its latest attempt, or 0 before the first. Only a `started` one can have a log."""
 
     attempt: int
     begun: bool
@@ -93,25 +95,31 @@ class LoggedPart(NamedTuple):
 
 
 LoggedParts = Mapping[str, LoggedPart]
-"""The parts of a log, by id."""
+"""Jobs or steps by ID."""
 
 
 class LogSource(Protocol):
-    """The logs of one run or execution. Errors with the exit codes `unsaid` are no news where all are printed."""
+    """The logs of one run or execution.
+
+    When all logs are printed, errors with an exit code in `ignored_exit_codes` are not reported.
+    """
 
     id: str
     unsaid: Collection[int]
 
     def parts(self) -> LoggedParts:
-        """Its jobs or steps as they are now."""
+        """Return the current jobs or steps."""
         ...
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
-        """(version, parts, whether all is over) once there is a later version, or as it was after `timeout_s`."""
+        """Wait up to `timeout_s` for a version after `seen`, and return (version, parts, finished)."""
         ...
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
-        """A log in chunks, from byte `offset` on; with `follow` until the attempt ends. Raises Refused."""
+        """Return a log in chunks, starting at byte `offset`. With `follow`, continue until the attempt finishes.
+
+        The daemon rejects the request if the log is unavailable.
+        """
         ...
 
 
@@ -127,22 +135,22 @@ class JobLogSource:
         self._follower = follower
 
     def parts(self) -> LoggedParts:
-        """Its jobs as they were when they were asked for."""
+        """Return the jobs as of when the run was fetched."""
         return _jobs(self._run)
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
-        """Raises the UserError that ended the news."""
+        """Wait for the jobs to change. Raise the UserError that ended the event stream."""
         self._follower = self._follower or RunFollower(self._client, self.id)
         seen, run = self._follower.after(seen, timeout_s)
         return seen, _jobs(run), run["status"] in RUN_ENDED
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
-        """Reads the log of a job from the peer that has it."""
+        """Read a job's log from the peer that has it."""
         return self._client.log(self.id, part, attempt, follow, offset)
 
 
 class StepLogSource:
-    """The logs of an execution's steps. Most steps put nothing out, and have none."""
+    """The logs of an execution's steps. Most steps produce no output and have no log."""
 
     unsaid: Collection[int] = (NOT_FOUND,)
 
@@ -152,17 +160,19 @@ class StepLogSource:
         self._follower: ExecutionFollower | None = None
 
     def parts(self) -> LoggedParts:
-        """The steps of the execution."""
         return _steps(self._client.all_steps(self.id))
 
     def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
-        """Waits for news of the steps. Of very many not all are told. Raises the UserError that ended the news."""
+        """Wait for the steps to change. Very large executions report only some of their steps.
+
+        Raise the UserError that ended the event stream.
+        """
         self._follower = self._follower or ExecutionFollower(DaemonSource(self._client, self.id))
         seen, execution, steps = self._follower.after(seen, timeout_s)
         return seen, _steps(steps), execution is not None and execution["status"] in ENDED
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
-        """Reads the log of a step from the daemon, or from the folder of `coterie run`."""
+        """Read a step's log from the daemon, or from a local run's directory."""
         return self._client.step_log(self.id, part, attempt, follow, offset)
 
 
@@ -174,14 +184,14 @@ def _steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
     return {step["id"]: _part(step["attempt"], step["state"], STEP_ENDED) for step in steps}
 
 
-def _part(attempt: int, state: str, ended: Collection[str]) -> LoggedPart:
-    return LoggedPart(attempt, state == "running" or state in ended, state in ended)
+def _part(attempt: int, state: str, final_states: Collection[str]) -> LoggedPart:
+    return LoggedPart(attempt, state == "running" or state in final_states, state in final_states)
 
 
 def print_logs(
     logs: LogSource, part: str | None, attempt: int | None, follow: bool, as_json: bool, timestamps: bool
 ) -> None:
-    """Prints the output of a job or step, or of all of them with their names."""
+    """Print the log of one job or step, or all logs with name prefixes."""
     if part is None:
         parts = logs.parts()
         width = max((visible_width(one_line(name)) for name in parts), default=0)
@@ -201,47 +211,47 @@ def print_logs(
 
 
 def followed_lines(logs: LogSource, part: str) -> Iterator[str]:
-    """The lines of its attempts from the present one on, until it has ended."""
+    """Yield the log lines of the current and any later attempts, until the job or step finishes."""
     return (line for block in _followed(logs, part) for line in block.split("\n"))
 
 
 def _followed(logs: LogSource, part: str) -> Iterator[str]:
-    """Follows a log by blocks, as they come.
+    """Yield blocks of a log as they arrive.
 
-    Where the log is not there yet, or its peer cannot be reached, it tries again as long as the job or step runs.
+    If the log does not exist yet or its peer is unreachable, retry for as long as the job or step is running.
     """
-    seen = attempt = read = offset = 0
+    seen = attempt = last_read_attempt = offset = 0
     while True:
-        seen, parts, over = logs.after(seen, RETRY_S)
-        now = parts.get(part)
-        if now is None:
-            if over:  # one of very many, or none at all: the daemon knows
+        seen, parts, finished = logs.after(seen, RETRY_S)
+        current = parts.get(part)
+        if current is None:
+            if finished:  # untracked or nonexistent: let the daemon decide
                 yield from (block for _, block in blocks_of(logs.read(part, None, False)))
                 return
             continue
-        over = over or now.ended
-        if now.attempt > attempt:
-            attempt, offset = now.attempt, 0
-        if attempt > read and now.begun:
+        finished = finished or current.ended
+        if current.attempt > attempt:
+            attempt, offset = current.attempt, 0
+        if attempt > last_read_attempt and current.begun:
             try:
                 for position, block in blocks_of(logs.read(part, attempt, True, offset), offset):
-                    offset = position  # where to go on if the stream breaks off
+                    offset = position  # the resume point if the stream breaks
                     yield block
-                read, seen = attempt, 0  # and look at once
+                last_read_attempt, seen = attempt, 0  # recheck immediately
             except UserError as error:
-                if error.exit_code not in PASSING or over:
+                if error.exit_code not in PASSING or finished:
                     raise
-        elif over:
+        elif finished:
             return
 
 
 def _follow_all(logs: LogSource, show: Print) -> None:
-    """Prints the logs as they grow. Each has a thread of its own, which ends with it."""
-    room = threading.Semaphore(FOLLOWED_MAX)
+    """Stream all logs, each on its own thread."""
+    slots = threading.Semaphore(FOLLOWED_MAX)
     readers: dict[str, threading.Thread] = {}
 
     def read(name: str) -> None:
-        with room:
+        with slots:
             try:
                 for block in _followed(logs, name):
                     show(name, block)
@@ -249,9 +259,9 @@ def _follow_all(logs: LogSource, show: Print) -> None:
                 if error.exit_code not in logs.unsaid:
                     say(f"{name}: {error.message}")
 
-    seen, over = 0, False
-    while not over:
-        seen, parts, over = logs.after(seen, LOOK_S)
+    seen, finished = 0, False
+    while not finished:
+        seen, parts, finished = logs.after(seen, LOOK_S)
         for name, part in parts.items():
             if part.begun and part.attempt and name not in readers:
                 readers[name] = threading.Thread(target=read, args=(name,), daemon=True)
@@ -261,7 +271,7 @@ def _follow_all(logs: LogSource, show: Print) -> None:
 
 
 def _print_all(logs: LogSource, parts: LoggedParts, show: Print) -> None:
-    """Prints all logs. Those that cannot be had are reported at once, and by the exit code."""
+    """Print all logs. Report unavailable ones immediately, and through the exit code."""
     exit_code = 0
     for name, part in parts.items():
         if not part.begun or not part.attempt:

@@ -1,4 +1,4 @@
-"""`coterie workflow timeline` and `coterie workflow metrics`: what the steps of an execution took."""
+"""`coterie workflow timeline` and `coterie workflow metrics`: the timing of an execution's steps."""
 
 import shutil
 from pathlib import Path
@@ -20,12 +20,10 @@ STEPS_SHOWN_MAX = 30
 @click.command("timeline", epilog="Example:  coterie workflow timeline @last --svg -o run.svg")
 @daemon_options
 @run_argument
-@click.option("--svg", is_flag=True, help="A picture for browsers.")
-@click.option(
-    "-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Where it goes  [default: stdout]"
-)
+@click.option("--svg", is_flag=True, help="Produce an SVG image.")
+@click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Output file  [default: stdout]")
 def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Path | None) -> None:
-    """Show when each step of an execution waited, ran and ended."""
+    """Show when each step of an execution waited, ran and finished."""
     client = client_of(socket)
     execution = find_execution(client, run, "timeline")["id"]
     if as_json:
@@ -39,7 +37,7 @@ def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Pa
     try:
         output.write_text(text)
     except OSError as error:
-        raise UserError(f"{output}: cannot be written: {error.strerror}", "name another file with -o") from None
+        raise UserError(f"cannot write {output}: {error.strerror}", "choose another file with -o") from None
     say(f"wrote {output}")
 
 
@@ -57,14 +55,14 @@ def metrics(socket: Path | None, as_json: bool, run: str) -> None:
 
 
 def print_metrics(metrics: MetricsDocument) -> None:
-    """The sums, the path that determined the end, and the steps that took longest."""
+    """Print the totals, the critical path and the slowest steps."""
     efficiency = metrics["parallel_efficiency"]
     print_fields(
         {
-            "took": duration(metrics["wall_s"]),
-            "work": f"{duration(metrics['work_s'])} one after the other",
-            "parallel": "" if efficiency is None else f"{efficiency:.2f}, the work divided by what it took",
-            "waited": f"{duration(metrics['queue_wait_max_s'])} for room at most, {_total(metrics)} in all",
+            "duration": duration(metrics["wall_s"]),
+            "work": f"{duration(metrics['work_s'])} if run sequentially",
+            "parallelism": "" if efficiency is None else f"{efficiency:.2f} (work / duration)",
+            "queue wait": f"{duration(metrics['queue_wait_max_s'])} maximum, {_total(metrics)} total",
             "retries": _retries(metrics),
             "steps": f"{metrics['steps']:,}",
         }
@@ -78,8 +76,8 @@ def _total(metrics: MetricsDocument) -> str:
 
 
 def _retries(metrics: MetricsDocument) -> str:
-    lost = f", {count(metrics['lost'], 'try')} lost with the daemon" if metrics["lost"] else ""
-    return f"{metrics['retries']:,}{lost}".replace("trys", "tries")
+    lost = f", {count(metrics['lost'], 'attempt')} lost when the daemon stopped" if metrics["lost"] else ""
+    return f"{metrics['retries']:,}{lost}"
 
 
 def _print_path(metrics: MetricsDocument) -> None:
@@ -87,7 +85,7 @@ def _print_path(metrics: MetricsDocument) -> None:
     if len(path) < 2:
         return
     print()
-    show(f"the path that determined the end: {duration(metrics['critical_path_s'])}")
+    show(f"critical path: {duration(metrics['critical_path_s'])}")
     for step in path[:PATH_SHOWN_MAX]:
         waited = f", waited {duration(step['queue_wait_s'])}" if step["queue_wait_s"] >= 0.1 else ""
         show(f"  {step['step']}  {paint(duration(step['duration_s']) + waited, 'dim')}")
@@ -102,9 +100,9 @@ def _print_steps(metrics: MetricsDocument) -> None:
         return
     print()
     rows = [_row(step) for step in steps[:STEPS_SHOWN_MAX]]
-    print_table(["step", "items", "took p50", "took max", "waited p50", "waited max", "retries"], rows)
+    print_table(["step", "items", "time p50", "time max", "wait p50", "wait max", "retries"], rows)
     if metrics["steps"] > len(rows):
-        show(paint(f"... and {metrics['steps'] - len(rows):,} more; all of them: --json", "dim"))
+        show(paint(f"... and {metrics['steps'] - len(rows):,} more; use --json to see all", "dim"))
 
 
 def _row(step: StepMetricsDocument) -> list[str]:

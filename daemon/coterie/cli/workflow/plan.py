@@ -1,4 +1,4 @@
-"""`coterie workflow plan` and `coterie workflow schema`: what a file would do, and what may stand in one."""
+"""`coterie workflow plan` and `coterie workflow schema`: preview a workflow, and print the file format's schema."""
 
 import json
 import shutil
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from coterie_protocols.workflow.model import Plan
 
 IDS_SHOWN_MAX = 8
-"""Steps of a batch that the summary names; `--json` and `--graph` have all."""
+"""How many steps per batch the summary lists. `--json` and `--graph` include all."""
 
 Form = Literal["text", "dot", "svg"]
 
@@ -33,31 +33,33 @@ Example:   coterie workflow plan .github/workflows/ci.yml --json | jq .stages
 @json_option
 @click.argument("file", required=False, type=WorkflowPath())
 @click.option("--event", help="Plan for this event  [default: push, else workflow_dispatch, else the first]")
-@click.option("--graph", type=click.Choice(["text", "dot", "svg"]), help="Draw what needs what.")
-@click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Where the drawing goes.")
+@click.option("--graph", type=click.Choice(["text", "dot", "svg"]), help="Draw the dependency graph in this format.")
+@click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Write the graph to this file.")
 @click.pass_context
 def plan(
     context: click.Context, as_json: bool, file: Path | None, event: str | None, graph: Form | None, output: Path | None
 ) -> None:
-    """Show what a run of FILE would do: of a GitHub Actions file stages, jobs, matrix cells and labels, of a
-    `coterie: 1` file steps in batches and the critical path. Nothing is run; no daemon is needed.
+    """Show what a run of FILE would do.
 
-    FILE may be a folder, and left out it is .github/workflows. Problems are told with file, line and column, and exit
-    code 65.
+    For a GitHub Actions workflow, shows the stages, jobs, matrix combinations and labels. For a `coterie: 1` file,
+    shows the batches of steps and the critical path. Runs nothing and does not need a daemon.
+
+    FILE can be a directory (default: .github/workflows). Validation errors are reported with their file, line and
+    column, and exit code 65.
     """
     if graph and as_json:
-        raise UserError("--graph and --json are both given", "take one of them")
+        raise UserError("--graph and --json cannot be used together", "pass only one of them")
     if output is not None and graph is None:
-        raise UserError("-o is given without --graph", "add --graph text, dot or svg")
+        raise UserError("-o requires --graph", "add --graph text, dot or svg")
     path = workflow_or_folder(file)
     if not path.is_dir():
         context.exit(_plan(path, event, as_json, graph, output))
     if output is not None:
-        raise UserError(f"-o is given, and {path} is a folder", "name a FILE")
+        raise UserError(f"-o requires a single file, but {path} is a directory", "pass a FILE")
     from coterie.cli.workflow.directory import files_in, for_each, for_each_started
 
-    def plan_one(each: Path) -> int:
-        return _plan(each, event, as_json, graph, None)
+    def plan_one(workflow_file: Path) -> int:
+        return _plan(workflow_file, event, as_json, graph, None)
 
     context.exit(
         for_each_started(path, event, None, plan_one, as_json) if event else for_each(files_in(path), plan_one, as_json)
@@ -78,17 +80,17 @@ def _actions_plan(file: Path, event: str | None, as_json: bool, graph: Form | No
     from coterie_protocols.workflow.plan_report import plan_to_json
     from coterie_protocols.workflow.script_injection import script_injections
 
-    planned = read_workflow(file, event, {}, False, git_facts(file.absolute().parent)).plan
-    for problem in script_injections(planned):
+    workflow_plan = read_workflow(file, event, {}, False, git_facts(file.absolute().parent)).plan
+    for problem in script_injections(workflow_plan):
         say(f"{paint('warning:', 'yellow')} {problem_line(str(file), problem).replace('warning: ', '')}")
     if graph:
         from coterie.engine.pictures.drawing import drawing_of_actions_plan
 
-        _draw(drawing_of_actions_plan(planned), graph, output)
+        _draw(drawing_of_actions_plan(workflow_plan), graph, output)
     elif as_json:
-        print_json(cast("dict[str, object]", plan_to_json(planned)))
+        print_json(cast("dict[str, object]", plan_to_json(workflow_plan)))
     else:
-        _print_actions_plan(planned)
+        _print_actions_plan(workflow_plan)
 
 
 def _engine_plan(file: Path, event: str | None, as_json: bool, graph: Form | None, output: Path | None) -> None:
@@ -97,37 +99,39 @@ def _engine_plan(file: Path, event: str | None, as_json: bool, graph: Form | Non
     from coterie.engine.steps.factory import StepExecutorFactory
 
     if event:
-        raise UserError(f"{file} knows no events", "--event is for files of GitHub Actions")
-    planned = make_plan(read_workflow_file(file), check_step=StepExecutorFactory.check_step, file=str(file))
+        raise UserError(
+            f"{file} is a `coterie: 1` file, which has no events", "--event applies only to GitHub Actions workflows"
+        )
+    workflow_plan = make_plan(read_workflow_file(file), check_step=StepExecutorFactory.check_step, file=str(file))
     if graph:
         from coterie.engine.pictures.drawing import drawing_of_plan
 
-        _draw(drawing_of_plan(planned.spec, planned.order), graph, output)
+        _draw(drawing_of_plan(workflow_plan.spec, workflow_plan.order), graph, output)
     elif as_json:
-        print_json(planned.to_json())
+        print_json(workflow_plan.to_json())
     else:
-        _print_engine_plan(planned)
+        _print_engine_plan(workflow_plan)
 
 
-def _draw(drawing: "Drawing", form: Form, output: Path | None) -> None:
-    drawn = _drawn(drawing, form, to_file=output is not None)
+def _draw(drawing: "Drawing", graph_format: Form, output: Path | None) -> None:
+    rendered = _drawn(drawing, graph_format, to_file=output is not None)
     if output is None:
-        give(drawn, end="")
+        give(rendered, end="")
         return
     try:
-        output.write_text(drawn, encoding="utf-8")
+        output.write_text(rendered, encoding="utf-8")
     except OSError as error:
-        raise UserError(f"{output}: cannot be written: {error.strerror}", "name another file with -o") from None
+        raise UserError(f"cannot write {output}: {error.strerror}", "choose another file with -o") from None
     say(f"wrote {output}")
 
 
-def _drawn(drawing: "Drawing", form: Form, to_file: bool) -> str:
-    if form == "text":
+def _drawn(drawing: "Drawing", graph_format: Form, to_file: bool) -> str:
+    if graph_format == "text":
         from coterie.engine.pictures.text import text
 
         ascii_only = not to_file and "utf" not in _stdout_encoding().lower()
         return text(drawing, shutil.get_terminal_size((80, 24)).columns, ascii_only)
-    if form == "dot":
+    if graph_format == "dot":
         from coterie.engine.pictures.drawing import dot
 
         return dot(drawing)
@@ -140,9 +144,9 @@ def _stdout_encoding() -> str:
     return sys.stdout.encoding or ""
 
 
-def _print_engine_plan(planned: "ExecutionPlan") -> None:
-    steps, batches, widest = planned.steps, planned.batches, planned.widest
-    show(paint(planned.spec.name or planned.spec.id, "bold"))
+def _print_engine_plan(workflow_plan: "ExecutionPlan") -> None:
+    steps, batches, widest = workflow_plan.steps, workflow_plan.batches, workflow_plan.widest
+    show(paint(workflow_plan.spec.name or workflow_plan.spec.id, "bold"))
     show(f"{count(steps, 'step')} in {len(batches):,} {'batch' if len(batches) == 1 else 'batches'}")
     print()
     print_table(
@@ -152,23 +156,23 @@ def _print_engine_plan(planned: "ExecutionPlan") -> None:
     print()
     print_fields(
         {
-            "critical path": _listed(planned.critical_path, " -> "),
+            "critical path": _listed(workflow_plan.critical_path, " -> "),
             "widest batch": f"{widest.batch + 1}, with {count(widest.steps, 'step')}",
-            "plan hash": planned.plan_hash,
+            "plan hash": workflow_plan.plan_hash,
         }
     )
 
 
-def _listed(ids: tuple[str, ...], between: str) -> str:
-    """The ids, or the first and the last of many."""
+def _listed(ids: tuple[str, ...], separator: str) -> str:
+    """Join the IDs, omitting the middle of a long list."""
     if len(ids) <= IDS_SHOWN_MAX:
-        return between.join(ids)
-    return between.join([*ids[: IDS_SHOWN_MAX - 1], f"… {len(ids) - IDS_SHOWN_MAX} more …", ids[-1]])
+        return separator.join(ids)
+    return separator.join([*ids[: IDS_SHOWN_MAX - 1], f"… {len(ids) - IDS_SHOWN_MAX} more …", ids[-1]])
 
 
-def _print_actions_plan(planned: "Plan") -> None:
-    jobs, stages = planned.jobs, 1 + max(job.stage for job in planned.jobs)
-    show(folded(f"{paint(planned.name, 'bold')}  {paint('on ' + ', '.join(planned.events), 'dim')}", 2))
+def _print_actions_plan(workflow_plan: "Plan") -> None:
+    jobs, stages = workflow_plan.jobs, 1 + max(job.stage for job in workflow_plan.jobs)
+    show(folded(f"{paint(workflow_plan.name, 'bold')}  {paint('on ' + ', '.join(workflow_plan.events), 'dim')}", 2))
     show(f"{count(len(jobs), 'job')} in {count(stages, 'stage')}")
     print()
     print_table(
@@ -177,7 +181,7 @@ def _print_actions_plan(planned: "Plan") -> None:
             [
                 str(job.stage + 1) if index == 0 or jobs[index - 1].stage != job.stage else "",
                 job.id,
-                "known later" if job.deferred else ", ".join(job.labels),
+                "set at run time" if job.deferred else ", ".join(job.labels),
                 job.call.uses if job.call else str(len(job.steps)),
                 ", ".join(job.needs_jobs),
                 job.if_ or "",
@@ -190,7 +194,10 @@ def _print_actions_plan(planned: "Plan") -> None:
 @click.command("schema", epilog="Example:  coterie workflow schema > coterie-workflow.schema.json")
 @json_option
 def schema(as_json: bool) -> None:
-    """Print the JSON Schema of `coterie: 1` files, for editors that complete and check. No daemon is needed."""
+    """Print the JSON Schema of `coterie: 1` files.
+
+    Editors can use it for completion and validation. Does not need a daemon.
+    """
     from coterie.engine.files.file_model import file_schema
 
     document = file_schema()

@@ -20,31 +20,40 @@ from coterie_protocols.errors import UserError
 @click.command(
     "register",
     cls=AdvisedCommand,
-    advice=("FILE is all that it takes", "what it is called is an option: --name NAME"),
+    advice=("expected only a FILE", "use --name NAME to name the workflow"),
     epilog="Example:  coterie workflow register nightly.yml --missed latest --overlap skip",
 )
 @daemon_options
 @click.argument("file", type=WorkflowPath())
-@click.option("--name", default="", help="Its name; the same name again replaces the workflow  [default: its own]")
+@click.option(
+    "--name",
+    default="",
+    help="Name to register under; replaces any workflow with that name  [default: the workflow's name]",
+)
 @click.option(
     "--missed",
     type=click.Choice(["skip", "latest", "all"]),
     default="latest",
     show_default=True,
-    help="Which scheduled times to make up for, if no peer was up.",
+    help="Which scheduled runs to catch up on after all peers were offline.",
 )
 @click.option(
     "--overlap",
     type=click.Choice(["allow", "skip", "cancel"]),
     default="allow",
     show_default=True,
-    help="If a run is due while the last one still runs: start both, skip the new one, or cancel the old one.",
+    help=(
+        "What to do if a run is due while the previous one is still running: run both, skip the new one, or "
+        "cancel the old one."
+    ),
 )
-@click.option("--input", "inputs", multiple=True, metavar="K=V", help="An input for all its runs; may repeat.")
-@click.option("--cron", multiple=True, metavar="TIMES", help="When a `coterie: 1` file starts, in UTC; may repeat.")
+@click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set an input for every run (repeatable).")
+@click.option(
+    "--cron", multiple=True, metavar="TIMES", help="Cron schedule of a `coterie: 1` file, in UTC (repeatable)."
+)
 @task_options
 @value_options
-@click.option("--no-source", is_flag=True, help="Keep no source tree, even where a step checks it out.")
+@click.option("--no-source", is_flag=True, help="Do not store the source tree, even if a step checks it out.")
 def register(
     socket: Path | None,
     as_json: bool,
@@ -53,26 +62,25 @@ def register(
     missed: str,
     overlap: str,
     cron: tuple[str, ...],
-    **given: Any,
+    **options: Any,
 ) -> None:
-    """Start the workflow FILE by its schedule and events.
+    """Register FILE to run on its schedule and events.
 
-    That is at the times of its `schedule`, when runs of other workflows begin or end
-    (`workflow_run`), and whenever `coterie workflow trigger` names an event for it.
+    The workflow starts on its `schedule`, when other workflows start or finish (`workflow_run`), and on matching events
+    from `coterie workflow trigger`. Each occurrence starts one run in the whole coterie, whichever peers are online.
 
-    The file and its source tree are kept as they are now: register again after a change. Each time gives one run in
-    the whole coterie, whichever peers are up.
+    The file and its source tree are stored as they are now, so register again after a change.
 
-    A `coterie: 1` file has no schedule of its own: give it --cron '0 3 * * *'. This machine runs it.
+    A `coterie: 1` file contains no schedule: pass one, such as --cron '0 3 * * *'. It runs on this machine.
     """
     client = client_of(socket)
     if is_engine_workflow(file):
-        document = _register_engine_file(client, file, name, cron, missed, overlap, given)
+        document = _register_engine_file(client, file, name, cron, missed, overlap, options)
     elif cron:
-        raise UserError("--cron is for `coterie: 1` files", f"write the times into {file}, below on: schedule")
+        raise UserError("--cron applies only to `coterie: 1` files", f"add the schedule to {file} under `on: schedule`")
     else:
-        # Inputs that workflow_dispatch requires are asked for when somebody dispatches it.
-        submit = submission(client, file, require_inputs=False, **given)
+        # Required workflow_dispatch inputs are supplied at dispatch time.
+        submit = submission(client, file, require_inputs=False, **options)
         document = client.register({"name": name, "missed": missed, "overlap": overlap, "submit": submit})
     if as_json:
         print_json(document)
@@ -82,25 +90,23 @@ def register(
 
 
 def _register_engine_file(
-    client: Client, file: Path, name: str, cron: tuple[str, ...], missed: Any, overlap: Any, given: dict[str, Any]
+    client: Client, file: Path, name: str, cron: tuple[str, ...], missed: Any, overlap: Any, options: dict[str, Any]
 ) -> RegistrationDocument:
     from coterie.client.registering import register_scheduled
     from coterie.client.request import prepare_file
     from coterie.client.schedule import schedule_of
 
     if not cron:
-        raise UserError(
-            f"{file} says nothing of when it starts", "add --cron '0 3 * * *', for every night at 3 o'clock"
-        )
-    said = given_to_schedule(click.get_current_context())
+        raise UserError(f"{file} has no schedule", "add --cron, such as --cron '0 3 * * *' for 03:00 UTC every day")
+    explicit_options = given_to_schedule(click.get_current_context())
     prepared = prepare_file(file)
     return register_scheduled(
         client,
         name or prepared.spec.id,
         prepared,
-        typed_inputs(prepared.spec, given["inputs"]),
+        typed_inputs(prepared.spec, options["inputs"]),
         schedule_of({"cron": cron, "missed": missed, "overlap": overlap}),
-        priority=given["priority"] if "priority" in said else None,
-        with_source=not given["no_source"],
+        priority=options["priority"] if "priority" in explicit_options else None,
+        with_source=not options["no_source"],
         say=say,
     )

@@ -1,4 +1,4 @@
-"""Workflows that start by themselves: `coterie workflow registered` and `unregister`, and their times in words."""
+"""`coterie workflow registered` and `unregister`, and the formatting of schedules and triggers."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -19,31 +19,34 @@ COMMIT_CHARS = 10
 @click.command("registered", epilog="Example:  coterie workflow registered --json | jq -r '.registrations[].name'")
 @daemon_options
 def registered(socket: Path | None, as_json: bool) -> None:
-    """List the workflows that start by themselves: when they start next, and how the last run went."""
+    """List the registered workflows.
+
+    Shows when each one runs next, and the result of its last run.
+    """
     document = client_of(socket).registrations()
     if as_json:
         print_json(document)
         return
     if not document["registrations"]:
-        say("no workflow is registered yet; register one: coterie workflow register FILE")
+        say("no workflows are registered; add one with: coterie workflow register FILE")
         return
     headings = ["name", "next", "in", "schedule", "events", "last run", "status", "when"]
-    rows = [_row(each) for each in document["registrations"]]
+    rows = [_row(registration) for registration in document["registrations"]]
     print_table(headings, rows, spare=["when", "in", "last run", "events"])
 
 
-def _row(each: "RegistrationDocument") -> list[str]:
-    at = next_at(each)
-    zones = [(schedule["cron"], schedule["timezone"]) for schedule in each["schedules"]]
+def _row(registration: "RegistrationDocument") -> list[str]:
+    timestamp = next_at(registration)
+    zones = [(schedule["cron"], schedule["timezone"]) for schedule in registration["schedules"]]
     return [
-        each["name"],
-        local_time(at).rpartition(" ")[0] if at else "",  # without the zone, which is this machine's
-        until(at) if at else "",
+        registration["name"],
+        local_time(timestamp).rpartition(" ")[0] if timestamp else "",  # omit the local time zone
+        until(timestamp) if timestamp else "",
         "; ".join(cron if zone == "UTC" else f"{cron} {zone}" for cron, zone in zones),
-        ",".join(event for event in each["events"] if event != "schedule"),
-        short_run(each["last_run"] or ""),
-        status_sign(each["last_status"]) if each["last_status"] else "",
-        age(each["last_at"]),
+        ",".join(event for event in registration["events"] if event != "schedule"),
+        short_run(registration["last_run"] or ""),
+        status_sign(registration["last_status"]) if registration["last_status"] else "",
+        age(registration["last_at"]),
     ]
 
 
@@ -51,7 +54,10 @@ def _row(each: "RegistrationDocument") -> list[str]:
 @daemon_options
 @text_argument("name")
 def unregister(socket: Path | None, as_json: bool, name: str) -> None:
-    """Stop starting the workflow NAME by its schedule and events. Runs that have begun go on."""
+    """Stop running the workflow NAME on its schedule and events.
+
+    Runs that have already started continue.
+    """
     document = client_of(socket).unregister(name)
     if as_json:
         print_json(document)
@@ -60,38 +66,38 @@ def unregister(socket: Path | None, as_json: bool, name: str) -> None:
 
 
 def next_at(registration: "RegistrationDocument") -> str | None:
-    """The next start by its schedule (RFC 3339 UTC), None if there is none."""
+    """Return the next scheduled start as RFC 3339 in UTC, or None."""
     times: list[str] = [schedule["next_at"] for schedule in registration["schedules"] if schedule["next_at"]]
     return min(times, default=None)
 
 
 def next_time_in_words(registration: "RegistrationDocument") -> str:
-    """`starts next 2026-12-18 05:00 +0000, in 3 h 5 min`, or by what else it starts."""
-    at = next_at(registration)
-    if at is None:
-        others = [event for event in registration["events"] if event != "schedule"]
-        return f"starts by {', '.join(others)}" if others else "its schedule never comes round"
-    return f"starts next {local_time(at)}, in {until(at)}"
+    """Return `next run at 2026-12-18 05:00 +0000, in 3 h 5 min`, or the events that trigger the workflow."""
+    timestamp = next_at(registration)
+    if timestamp is None:
+        events = [event for event in registration["events"] if event != "schedule"]
+        return f"triggered by {', '.join(events)}" if events else "its schedule never fires"
+    return f"next run at {local_time(timestamp)}, in {until(timestamp)}"
 
 
-def occasion_in_words(occasion: str | None) -> str:
-    """Describes the occasion of a run: `schedule 0 5 * * *, due 2026-12-18 05:00 +0000`; empty for other runs."""
-    kind, _, rest = (occasion or "").partition("/")
-    what, _, which = rest.rpartition("/")
-    if kind == "schedule" and which.isdigit():
-        return f"schedule {what}, due {local_time(datetime.fromtimestamp(int(which) / 1000, UTC).isoformat())}"
-    if kind == "push" and what:
-        return f"push of {which[:COMMIT_CHARS]} to {what}"
-    if kind == "workflow_run" and what:
-        return f"workflow_run, since {short_run(what)} was {which}"
+def occasion_in_words(trigger_key: str | None) -> str:
+    """Describe a trigger key, as in `schedule 0 5 * * *, due 2026-12-18 05:00 +0000`. Return "" for other runs."""
+    kind, _, remainder = (trigger_key or "").partition("/")
+    source, _, instance = remainder.rpartition("/")
+    if kind == "schedule" and instance.isdigit():
+        return f"schedule {source}, due {local_time(datetime.fromtimestamp(int(instance) / 1000, UTC).isoformat())}"
+    if kind == "push" and source:
+        return f"push of {instance[:COMMIT_CHARS]} to {source}"
+    if kind == "workflow_run" and source:
+        return f"workflow_run, because {short_run(source)} was {instance}"
     return ""
 
 
-def local_time(at: str) -> str:
-    """An RFC 3339 time by the clock on the wall."""
-    return datetime.fromisoformat(at).astimezone().strftime("%Y-%m-%d %H:%M %z")
+def local_time(timestamp: str) -> str:
+    """Format an RFC 3339 timestamp in local time."""
+    return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M %z")
 
 
-def until(at: str | None) -> str:
-    """The time that is left until `at`."""
-    return duration(-seconds_between(at, None))
+def until(timestamp: str | None) -> str:
+    """Format the time remaining until `timestamp`."""
+    return duration(-seconds_between(timestamp, None))

@@ -16,7 +16,7 @@ from coterie_protocols.errors import UserError
 
 EPILOG = """\b
 Example:   coterie workflow rerun 3fk2                      all jobs
-           coterie workflow rerun last --failed --watch     what failed
+           coterie workflow rerun last --failed --watch     failed jobs
            coterie workflow rerun 3fk2 --job 'test (3.12)'  one job
 """
 
@@ -25,10 +25,12 @@ Example:   coterie workflow rerun 3fk2                      all jobs
 @daemon_options
 @run_argument
 @text_argument("step", required=False)
-@click.option("--failed", is_flag=True, help="Only what did not succeed, and what depends on it; the rest is kept.")
-@click.option("-j", "--job", metavar="JOB", help="Only this job (its name or id), and what depends on it; as STEP.")
+@click.option("--failed", is_flag=True, help="Rerun only unsuccessful jobs and their dependents.")
+@click.option("-j", "--job", metavar="JOB", help="Rerun only this job (name or ID) and its dependents; same as STEP.")
 @secret_options
-@click.option("--watch", "watching", is_flag=True, help="Follow the new run to its end; the exit code is its result.")
+@click.option(
+    "--watch", "watching", is_flag=True, help="Watch the new run until it finishes, and exit with its result."
+)
 @click.pass_context
 def rerun(
     context: click.Context,
@@ -43,28 +45,28 @@ def rerun(
     secret_file: tuple[Path, ...],
     watching: bool,
 ) -> None:
-    """Run an ended RUN again, as a new run, and print its id.
+    """Rerun a finished RUN as a new run.
 
-    It has the same source tree, inputs, event, variables and secrets: after a change of code, submit again. It may be
-    given on any machine of the coterie. One that cannot open the secrets says so, and takes them by --secret.
+    Prints the new run's ID. It uses the same source tree, inputs, event, variables and secrets, so submit again to pick
+    up code changes. Any member can rerun a run. If this machine cannot decrypt the secrets, pass them with --secret.
 
-    RUN may be an execution too. With STEP only that step runs, and what depends on it.
+    RUN can also be an execution. With STEP, only that step and its dependents run.
     """
     if step is not None and job is not None:
-        raise UserError(f"STEP and --job are the same: {step} and {job}", "give one of them")
+        raise UserError(f"STEP ({step}) and --job ({job}) cannot be used together", "pass only one of them")
     part = step if job is None else job
     if failed and part is not None:
-        raise UserError("--failed and one job or step are two different things", "give one of them")
+        raise UserError("--failed cannot be combined with a job or step", "pass only one of them")
     client = client_of(socket)
-    found = find_target(client, run)
+    target = find_target(client, run)
     document: RunOrExecutionDocument
-    if is_execution(found):
+    if is_execution(target):
         if secret or secret_file:
-            raise UserError("an execution has no secrets", "leave out --secret and --secret-file")
-        document = client.command(found["id"], "rerun", {"failed": failed} if part is None else {"step": part})
+            raise UserError("executions do not use secrets", "omit --secret and --secret-file")
+        document = client.command(target["id"], "rerun", {"failed": failed} if part is None else {"step": part})
     else:
         secrets = given_values(secret, secret_file, (), ()).secrets
-        document = client.rerun(found["run"], {"failed": failed, "job": part, "secrets": dict(secrets)})
+        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets)})
     if watching:
         context.exit(_watch(client, document, as_json))
     elif is_execution(document):
@@ -73,7 +75,7 @@ def rerun(
         print_json(document)
     else:
         give(document["run"])
-        say(f"attempt {document['run_attempt']}; follow it with: coterie workflow watch {short_run(document['run'])}")
+        say(f"attempt {document['run_attempt']}; to watch it: coterie workflow watch {short_run(document['run'])}")
 
 
 def _watch(client: Client, document: RunOrExecutionDocument, as_json: bool) -> int:

@@ -24,8 +24,8 @@ FOR_BOTH = frozenset({"inputs", "resume", "file", "as_json"})
 EPILOG = """\b
 Example:   coterie workflow run .github/workflows/ci.yml
            coterie workflow run ci.yml --job test --matrix python:3.12 --secret TOKEN
-           coterie workflow run --resume last      only what failed, or never ran
-           coterie workflow run ci.yml --dry-run   what would run, and why not
+           coterie workflow run --resume last      rerun failed and unstarted jobs
+           coterie workflow run ci.yml --dry-run   show which jobs would run
            coterie workflow run etl.yaml --input day=2026-11-21
 """
 
@@ -33,89 +33,110 @@ Example:   coterie workflow run .github/workflows/ci.yml
 @click.command(
     "run",
     cls=AdvisedCommand,
-    advice=("FILE is all that it takes", "a job is --job JOB, an event --event EVENT, and several files are a folder"),
+    advice=("expected only a FILE", "use --job JOB or --event EVENT, or pass a directory to run several workflows"),
     epilog=EPILOG,
 )
 @click.argument("file", required=False, type=WorkflowPath())
-@click.option("-n", "--dry-run", is_flag=True, help="Say what would run, and why not; run nothing.")
-@click.option("-j", "--job", "jobs", multiple=True, metavar="JOB", help="Only this job and what it needs; may repeat.")
-@click.option("--matrix", multiple=True, metavar="K:V", help="Only jobs with this value of their matrix; may repeat.")
+@click.option("-n", "--dry-run", is_flag=True, help="Show which jobs would run or be skipped, without running them.")
 @click.option(
-    "--resume", callback=refuse_empty, metavar="RUN|last", help="Run again what failed or never ran in an earlier run."
+    "-j", "--job", "jobs", multiple=True, metavar="JOB", help="Run only this job and its dependencies (repeatable)."
 )
-@click.option("--input", "inputs", multiple=True, metavar="K=V", help="An input of the workflow; may repeat.")
+@click.option("--matrix", multiple=True, metavar="K:V", help="Run only jobs with this matrix value (repeatable).")
+@click.option(
+    "--resume", callback=refuse_empty, metavar="RUN|last", help="Rerun the failed and unstarted jobs of an earlier run."
+)
+@click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
 @value_options
-@click.option("--env", multiple=True, metavar="K[=V]", help="A variable for every step; may repeat.")
-@click.option("--env-file", type=click.Path(path_type=Path), multiple=True, metavar="FILE", help="More of them.")
-@click.option("--event", help="The event that it runs for  [default: push, else workflow_dispatch, else the first]")
-@click.option("-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="The event's payload as JSON.")
-@click.option("-a", "--actor", help="Who started it  [default: git's user.name]")
-@click.option("-q", "--quiet", is_flag=True, help="Show the output of failed steps alone.")
-@click.option("-v", "--verbose", is_flag=True, help="Show also what each step was given, and skipped steps.")
+@click.option("--env", multiple=True, metavar="K[=V]", help="Set an environment variable for every step (repeatable).")
+@click.option(
+    "--env-file",
+    type=click.Path(path_type=Path),
+    multiple=True,
+    metavar="FILE",
+    help="Read environment variables from this file.",
+)
+@click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
+@click.option(
+    "-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload."
+)
+@click.option("-a", "--actor", help="User who triggered the event  [default: git's user.name]")
+@click.option("-q", "--quiet", is_flag=True, help="Show only the output of failed steps.")
+@click.option("-v", "--verbose", is_flag=True, help="Also show step inputs and skipped steps.")
 @json_option
-@click.option("--artifacts", type=click.Path(path_type=Path), metavar="DIR", help="Where to unpack what it uploads.")
-@click.option("--jobs-max", type=click.IntRange(1, 1024), metavar="N", help="Jobs at a time  [default: one a CPU]")
-@click.option("--label", "labels", multiple=True, metavar="LABEL", help="A label of runs-on to serve; may repeat.")
+@click.option(
+    "--artifacts", type=click.Path(path_type=Path), metavar="DIR", help="Directory to extract uploaded artifacts into."
+)
+@click.option(
+    "--jobs-max",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="Maximum number of concurrent jobs  [default: one per CPU]",
+)
+@click.option(
+    "--label", "labels", multiple=True, metavar="LABEL", help="Run jobs with this runs-on label (repeatable)."
+)
 @click.option(
     "-C",
     "--source",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
-    help="The tree that actions/checkout gives  [default: the repository around FILE, as it lies]",
+    help="Source tree for actions/checkout  [default: FILE's working tree, with uncommitted changes]",
 )
-@click.option("--checked-out", is_flag=True, help="Every job begins with the source tree in place, as with act.")
+@click.option("--checked-out", is_flag=True, help="Start each job with the source tree checked out, as act does.")
 @click.option(
     "--action",
     "actions",
     multiple=True,
     metavar="OWNER/REPO@REF=DIR",
-    help="A folder that stands for an action's repository; may repeat.",
+    help="Use a local directory for an action's repository (repeatable).",
 )
 @click.option(
     "--action-mirrors",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
-    help="Git mirrors of action repositories, as owner/repo.git  [default: they are fetched, and kept]",
+    help="Directory of action mirrors, named owner/repo.git  [default: download and cache actions]",
 )
 @click.option(
     "--isolation",
     type=click.Choice(["auto", "walled", "bwrap", "landlock", "host"]),
-    help="How strictly to isolate jobs from this machine  [default: as the settings say, else the best that works]",
+    help="How to isolate jobs from this machine  [default: from the settings, else the strongest available]",
 )
 @click.option(
     "--answer",
     "answers",
     multiple=True,
     metavar="STEP.K=V",
-    help="What an input step of a `coterie: 1` file will ask; may repeat.",
+    help="Answer an `input` step of a `coterie: 1` file (repeatable).",
 )
 @click.option(
     "--store",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Where a run of a `coterie: 1` file is kept  [default: your state directory]",
+    help="Directory that stores a run of a `coterie: 1` file  [default: your state directory]",
 )
 @click.pass_context
-def run(context: click.Context, /, file: Path | None, resume: str | None, as_json: bool, **given: Any) -> None:
-    """Run FILE right here, without a daemon, and follow it to its end; the exit code is its result.
+def run(context: click.Context, /, file: Path | None, resume: str | None, as_json: bool, **options: Any) -> None:
+    """Run FILE locally, without a daemon.
 
-    FILE is a GitHub Actions workflow, a folder of them, or a `coterie: 1` file; left out it is .github/workflows. Each
-    job has a workspace of its own: the source tree stays as it is.
+    FILE is a GitHub Actions workflow, a directory of workflows (default: .github/workflows), or a `coterie: 1` file.
+    Each job gets its own workspace, so the source tree is not modified. The exit code reflects the run's result.
 
-    What has succeeded is kept: after Ctrl-C, a crash or a failure --resume goes on with the rest.
+    Successful results are saved: after Ctrl-C, a crash or a failure, use --resume to run the rest.
     """
-    said = {name for name in given if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
-    if resume is not None and given["inputs"]:
-        raise UserError("--input is for a new run: a resumed one has those it began with", "leave it out")
-    if _is_for_engine(file, resume, given["store"]):
-        refuse_options(said - FOR_ENGINE - FOR_BOTH, "GitHub Actions files")
-        context.exit(_run_engine(file, resume, given["store"], given["inputs"], given["answers"], as_json))
-    refuse_options(said & FOR_ENGINE, "`coterie: 1` files")
+    explicit_options = {name for name in options if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
+    if resume is not None and options["inputs"]:
+        raise UserError(
+            "--input cannot be used with --resume: a resumed run keeps its original inputs", "omit the option"
+        )
+    if _is_for_engine(file, resume, options["store"]):
+        refuse_options(explicit_options - FOR_ENGINE - FOR_BOTH, "GitHub Actions workflows")
+        context.exit(_run_engine(file, resume, options["store"], options["inputs"], options["answers"], as_json))
+    refuse_options(explicit_options & FOR_ENGINE, "`coterie: 1` files")
     from coterie.cli.local.actions_run import resume_actions_run, run_actions_files
 
     if resume is not None:
-        context.exit(resume_actions_run(resume, file, as_json, said, given))
-    context.exit(run_actions_files(workflow_or_folder(file), as_json, given))
+        context.exit(resume_actions_run(resume, file, as_json, explicit_options, options))
+    context.exit(run_actions_files(workflow_or_folder(file), as_json, options))
 
 
 def _is_for_engine(file: Path | None, resume: str | None, store: Path | None) -> bool:

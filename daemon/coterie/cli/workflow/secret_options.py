@@ -1,4 +1,4 @@
-"""Values for one run, given with the command: secrets and variables, also in files, and its event's payload."""
+"""Per-run values from the command line and from files: secrets, variables and the event payload."""
 
 import io
 import os
@@ -19,7 +19,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(path_type=Path)
 FILE_BYTES_MAX: Final = 8 * 1024 * 1024
 _COLON: Final = re.compile(r"(\s*(?:export\s+)?[\w.]+):(?=\s)")
-"""A line as in YAML, which other programs read as well."""
+"""A YAML-style `NAME: value` line, which other dotenv parsers also accept."""
 _SINGLE_QUOTED: Final = re.compile(r"[^=]*=\s*'")
 _REFERENCE: Final = re.compile(r"(\\)?\$(?:\{([A-Z0-9_]+)\}|([A-Z0-9_]+))?")
 PAYLOAD_BYTES_MAX = 1024 * 1024
@@ -29,27 +29,32 @@ _DEFAULT_TYPES: Final = {"pull_request": "opened", "pull_request_target": "opene
 
 @dataclass(frozen=True, slots=True)
 class GivenValues:
-    """The values from the command line, by name in upper case."""
+    """Secrets and variables from the command line, keyed by upper-case name."""
 
     secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 def value_options(command: Command) -> Command:
-    """Adds the four options, as `secret`, `secret_file`, `var` and `var_file`: what `given_values` takes."""
+    """Add --secret, --secret-file, --var and --var-file, which are the arguments of `read_value_options`."""
     file = click.option("--var-file", type=FILE, multiple=True, metavar="FILE", help="Variables as NAME=value lines.")
-    single = click.option("--var", multiple=True, metavar="K=V", help="A variable of the `vars` context; may repeat.")
+    single = click.option(
+        "--var", multiple=True, metavar="K=V", help="Set a variable in the `vars` context (repeatable)."
+    )
     return secret_options(single(file(command)))
 
 
 def secret_options(command: Command) -> Command:
-    """Adds the two options for secrets."""
+    """Add --secret and --secret-file."""
     file = click.option("--secret-file", type=FILE, multiple=True, metavar="FILE", help="Secrets as NAME=value lines.")
     single = click.option(
         "--secret",
         multiple=True,
         metavar="K[=V]",
-        help="A secret. K alone takes its value from the environment, or asks; other users here can see K=V.",
+        help=(
+            "Set a secret. Without V, read it from the environment or prompt for it. Other local users can see a "
+            "V on the command line."
+        ),
     )
     return single(file(command))
 
@@ -57,20 +62,23 @@ def secret_options(command: Command) -> Command:
 def given_values(
     secret: Iterable[str], secret_file: Iterable[Path], var: Iterable[str], var_file: Iterable[Path]
 ) -> GivenValues:
-    """The values of the options: single ones win over files, later files over earlier ones. Raises UserError."""
+    """Merge the options: individual values override files, and later files override earlier ones.
+
+    Raise UserError on invalid input.
+    """
     return GivenValues(_values(secret, secret_file, _secret_of), _values(var, var_file, _variable_of))
 
 
-def _values(single: Iterable[str], files: Iterable[Path], value_of: Callable[[str], str]) -> dict[str, str]:
+def _values(assignments: Iterable[str], files: Iterable[Path], resolve_value: Callable[[str], str]) -> dict[str, str]:
     from coterie_protocols.workflow.value_names import checked_name, checked_value
 
-    given: dict[str, str] = {}
+    merged: dict[str, str] = {}
     for path in files:
-        given.update({checked_name(name): value for name, value in read_dotenv(path).items()})
-    for text in single:
+        merged.update({checked_name(name): value for name, value in read_dotenv(path).items()})
+    for text in assignments:
         name, equals, value = text.partition("=")
-        given[checked_name(name)] = value if equals else value_of(name)
-    return {name: checked_value(name, value) for name, value in given.items()}
+        merged[checked_name(name)] = value if equals else resolve_value(name)
+    return {name: checked_value(name, value) for name, value in merged.items()}
 
 
 def _secret_of(name: str) -> str:
@@ -79,106 +87,112 @@ def _secret_of(name: str) -> str:
 
 def _variable_of(name: str) -> str:
     if name not in os.environ:
-        raise UserError(f"--var {name} has no value", f"write --var {name}=value, or set {name} in the environment")
+        raise UserError(f"--var {name} has no value", f"use --var {name}=value, or set {name} in the environment")
     return os.environ[name]
 
 
-def warn_of_unset(secrets: Iterable[str], command: str, more: Mapping[str, str] = MappingProxyType({})) -> None:
-    """Says which secrets a workflow reads and nobody has set. `command` and a name set one; `more` by name follows."""
+def warn_of_unset(
+    secrets: Iterable[str], command: str, hint_suffixes: Mapping[str, str] = MappingProxyType({})
+) -> None:
+    """Warn about secrets that a workflow reads but that are not set.
+
+    Each hint consists of `command`, the secret's name, and its entry in `hint_suffixes`.
+    """
     from coterie.cli.render.output import paint, say
 
     for name in sorted(secrets):
-        what = f"the workflow reads the secret {name}, which is not set: it will be empty"
-        say(f"{paint('warning:', 'yellow', sys.stderr)} {what}")
-        say(f"{paint('hint:', 'cyan', sys.stderr)} {command}{name}{more.get(name, '')}")
+        message = f"secret {name} is used by the workflow but not set; it will be empty"
+        say(f"{paint('warning:', 'yellow', sys.stderr)} {message}")
+        say(f"{paint('hint:', 'cyan', sys.stderr)} {command}{name}{hint_suffixes.get(name, '')}")
 
 
 def ask_secret(name: str) -> str:
-    """Asks for a secret at the terminal, without showing what is typed. Raises UserError where there is none."""
+    """Prompt for a secret without echoing it. Raise UserError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise UserError(
-            f"the secret {name} has no value, and there is no terminal to ask at", f"set {name}, or use a file"
+            f"secret {name} has no value, and there is no terminal to prompt in",
+            f"set {name} in the environment, or use a secrets file",
         )
     value: str = click.prompt(f"Value of {name}", hide_input=True, default="", show_default=False, err=True)
     return value
 
 
 def read_dotenv(path: Path, expand: bool = False) -> dict[str, str]:
-    """The values by name; a file that ends in `.yml` or `.yaml` is a YAML map of texts. Raises UserError.
+    """Read a dotenv file, or a YAML map of strings if it ends in `.yml` or `.yaml`. Raise UserError if invalid.
 
-    With `expand`, $NAME and ${NAME} outside single quotes stand for values further up in the file.
+    With `expand`, $NAME and ${NAME} outside single quotes are replaced by values defined earlier in the file.
     """
-    hint = "name a file of NAME=value lines"
+    hint = "pass a file of NAME=value lines"
     try:
         text = read_given(path, FILE_BYTES_MAX, hint).decode("utf-8-sig")
     except UnicodeDecodeError:
-        raise UserError(f"{path}: is not text in UTF-8", hint) from None
+        raise UserError(f"{path} is not valid UTF-8", hint) from None
     return _yaml(path, text) if path.suffix in (".yml", ".yaml") else _lines(path, text, expand)
 
 
 def _lines(path: Path, text: str, expand: bool) -> dict[str, str]:
-    from dotenv.parser import parse_stream  # only here: what starts without such a file need not load it
+    from dotenv.parser import parse_stream  # Imported lazily: most runs have no such file.
 
     values: dict[str, str] = {}
     for binding in parse_stream(io.StringIO(text)):
         if binding.error and _COLON.match(binding.original.string):
-            read = next(parse_stream(io.StringIO(_COLON.sub(r"\1=", binding.original.string, count=1))))
-            binding = binding if read.error else read
+            reparsed = next(parse_stream(io.StringIO(_COLON.sub(r"\1=", binding.original.string, count=1))))
+            binding = binding if reparsed.error else reparsed
         if binding.error or (binding.key is not None and binding.value is None):
-            # The parser takes the blank lines before a faulty one as part of it.
+            # The parser counts the blank lines before an invalid line as part of it.
             blank = len(binding.original.string) - len(binding.original.string.lstrip("\n"))
             line = binding.original.line + blank
-            raise UserError(f"{path}:{line}: is not of the form NAME=value", "quote a value that has several lines")
+            raise UserError(f"{path}:{line}: expected NAME=value", "quote values that span several lines")
         if binding.key is not None and binding.value is not None:
             literal = not expand or _SINGLE_QUOTED.match(binding.original.string)
             values[binding.key] = binding.value if literal else _expanded(binding.value, values)
     return values
 
 
-def _expanded(value: str, known: Mapping[str, str]) -> str:
-    """The value with what it refers to; a name without a value is empty, and a backslash keeps a $."""
+def _expanded(value: str, variables: Mapping[str, str]) -> str:
+    """Expand variable references. Unknown names expand to "", and a backslash escapes $."""
 
-    def referred(found: re.Match[str]) -> str:
-        name = found[2] or found[3]
-        return found[0][1:] if found[1] else known.get(name, "") if name else found[0]
+    def substitute(match: re.Match[str]) -> str:
+        name = match[2] or match[3]
+        return match[0][1:] if match[1] else variables.get(name, "") if name else match[0]
 
-    return _REFERENCE.sub(referred, value)
+    return _REFERENCE.sub(substitute, value)
 
 
 def _yaml(path: Path, text: str) -> dict[str, str]:
     import yaml
 
     try:
-        value: object = yaml.load(text, yaml.CBaseLoader)  # every scalar stays the text that it is
+        value: object = yaml.load(text, yaml.CBaseLoader)  # keeps every scalar a string
     except yaml.YAMLError as error:
         line = (
             f":{error.problem_mark.line + 1}" if isinstance(error, yaml.MarkedYAMLError) and error.problem_mark else ""
         )
-        raise UserError(f"{path}{line}: is not YAML", "write one NAME: value a line") from None
+        raise UserError(f"{path}{line}: invalid YAML", "write one `NAME: value` per line") from None
     if not isinstance(value, dict) or not all(
-        isinstance(each, str) for each in cast(dict[str, object], value).values()
+        isinstance(entry, str) for entry in cast(dict[str, object], value).values()
     ):
-        raise UserError(f"{path}: is not a YAML map of texts", "write one NAME: value a line")
+        raise UserError(f"{path}: expected a YAML map of strings", "write one `NAME: value` per line")
     return cast(dict[str, str], value)
 
 
 def read_payload(path: Path) -> dict[str, object]:
-    """The JSON object in a file. Raises UserError."""
-    value = json_in(path, read_given(path, PAYLOAD_BYTES_MAX, "name a JSON file with --payload"))
+    """Read an event payload. Raise UserError unless the file contains a JSON object."""
+    value = json_in(path, read_given(path, PAYLOAD_BYTES_MAX, "pass a JSON file with --payload"))
     if not isinstance(value, dict):
-        raise UserError(f"{path}: must hold a JSON object", "it becomes github.event")
+        raise UserError(f"{path}: expected a JSON object", "the object is used as github.event")
     return cast("dict[str, object]", value)
 
 
 def payload_of(event: str, payload: Path | None, ref: str | None, type_: str | None) -> dict[str, object]:
-    """`github.event` from a file, and the ref and the type that the user gave beside it. Raises UserError."""
-    told = {} if payload is None else read_payload(payload)
+    """Build `github.event` from a payload file and the --ref and --type options. Raise UserError if invalid."""
+    event_payload = {} if payload is None else read_payload(payload)
     if ref is not None:
         if event not in _REF_EVENTS:
-            raise UserError(f"--ref is not for {event}", "put what it is about into the payload")
-        told["ref"] = ref if ref.startswith("refs/") else f"refs/heads/{ref}"
+            raise UserError(f"--ref does not apply to {event} events", "put the ref in the --payload file")
+        event_payload["ref"] = ref if ref.startswith("refs/") else f"refs/heads/{ref}"
     if type_ is not None:
-        told["action"] = type_
+        event_payload["action"] = type_
     elif event in _DEFAULT_TYPES:
-        told.setdefault("action", _DEFAULT_TYPES[event])
-    return told
+        event_payload.setdefault("action", _DEFAULT_TYPES[event])
+    return event_payload

@@ -1,4 +1,4 @@
-"""Makes and sends requests to run GitHub Actions files, for all commands that do so."""
+"""Build and send run requests for GitHub Actions workflows; shared by several commands."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 PRIORITIES = {"critical": 1.0, "high": 2.0, "normal": 3.0, "low": 4.0, "background": 6.0}
 
 
-def submit_file(client: Client, file: Path, *, payload: Path | None = None, **given: Any) -> RunDocument:
-    """Submits a run of a file; `given` are the options of `submission`. Raises UserError."""
-    return client.submit(submission(client, file, payload={} if payload is None else read_payload(payload), **given))
+def submit_file(client: Client, file: Path, *, payload: Path | None = None, **options: Any) -> RunDocument:
+    """Submit a run of a workflow file. `options` are passed to `build_submission`, and so are its errors."""
+    return client.submit(submission(client, file, payload={} if payload is None else read_payload(payload), **options))
 
 
 def submission(
@@ -40,9 +40,9 @@ def submission(
     var: Sequence[str] = (),
     var_file: Sequence[Path] = (),
 ) -> dict[str, object]:
-    """Makes the request for a run: the file, planned here, with its source tree if a step needs it.
+    """Plan a workflow file and build its run request, uploading the source tree if a step needs it.
 
-    Raises UserError.
+    Raise UserError if the workflow or an option is invalid.
     """
     from coterie.cli.cluster.secrets import kept_for
     from coterie.cli.workflow.file import git_facts, needs_source, read_workflow, workflows_beside
@@ -51,25 +51,25 @@ def submission(
     from coterie.system.given_file import workflow_text
     from coterie_protocols.workflow.known_contexts import git_of
 
-    given = pairs(inputs, "--input ")
+    input_values = pairs(inputs, "--input ")
     git = git_facts(file.absolute().parent)
     values = given_values(secret, secret_file, var, var_file)
-    kept, repositories = kept_for(client, file.absolute().parent, workflow_text(file), values)
-    workflow = read_workflow(file, event, given, require_inputs, git, {**kept, **values.variables})
+    stored_variables, repositories = kept_for(client, file.absolute().parent, workflow_text(file), values)
+    workflow = read_workflow(file, event, input_values, require_inputs, git, {**stored_variables, **values.variables})
     root, path = source_root(file), file.resolve()
     called = workflows_beside(root, workflow.text)
-    told = _payload(workflow, root, called, git, payload or {})
+    event_payload = _payload(workflow, root, called, git, payload or {})
     request: dict[str, object] = {
         "file": path.relative_to(root).as_posix() if path.is_relative_to(root) else path.name,
         "text": workflow.text,
         "event": workflow.event,
-        "payload": told,
-        "inputs": given,
+        "payload": event_payload,
+        "inputs": input_values,
         "priority": priority,
         "placement": placement,
         "care": care,
         "retries": retries,
-        "git": git_of(workflow.event, told, git),
+        "git": git_of(workflow.event, event_payload, git),
         "secrets": dict(values.secrets),
         "variables": dict(values.variables),
         "files": called,
@@ -85,13 +85,13 @@ def _payload(
     root: Path,
     called: Mapping[str, str],
     git: Mapping[str, str],
-    given: Mapping[str, object],
+    supplied: Mapping[str, object],
 ) -> dict[str, "Json"]:
-    """The payload of the run's event: what is given, or else what git knows of it."""
+    """Return the event payload: the supplied one, or else one derived from git."""
     from coterie.source.git.changes import push_payload
     from coterie_protocols.workflow.pull_requests import pull_request_payload
 
-    told = cast("dict[str, Json]", dict(given))
-    if workflow.event == "push" and not told and git.get("sha"):
-        told = push_payload(root, (workflow.text, *called.values()))
-    return pull_request_payload(workflow.event, told, git, workflow.plan.triggers)
+    payload = cast("dict[str, Json]", dict(supplied))
+    if workflow.event == "push" and not payload and git.get("sha"):
+        payload = push_payload(root, (workflow.text, *called.values()))
+    return pull_request_payload(workflow.event, payload, git, workflow.plan.triggers)

@@ -1,4 +1,4 @@
-"""`coterie workflow tags`, and the warning of `submit` for workflows that are tagged for GitHub."""
+"""`coterie workflow tags`, and the warning that `submit` prints for workflows tagged for GitHub."""
 
 import sys
 from collections.abc import Iterator, Sequence
@@ -29,71 +29,74 @@ Example:   coterie workflow tags .github/workflows/scrape.yml
 @click.argument("paths", type=WorkflowPath(), nargs=-1, metavar="[FILE|DIR]...")
 @click.pass_context
 def tags(context: click.Context, as_json: bool, paths: Sequence[Path]) -> None:
-    """Say which workflows run peer to peer, which on GitHub, and why.
+    """Show which workflows run peer to peer, which on GitHub, and why.
 
-    Tags stand in the `name` of a workflow or job, in `runs-on`, in `env` as WORKFLOW_TAGS or P2P_TAGS, and in comments
-    like `# P2P: p2p-only, web-scraping`. Of a folder its .github/workflows are read, or else its own YAML files.
+    Tags are read from a workflow's or job's `name`, from `runs-on`, from WORKFLOW_TAGS or P2P_TAGS in `env`, and from
+    comments like `# P2P: p2p-only, web-scraping`. For a directory, reads its .github/workflows, or else its own YAML
+    files.
 
-    Broken files are told beside the others, with exit code 65 in the end. Nothing is run; no daemon is needed.
+    Invalid files are listed with the others and cause exit code 65. Runs nothing and does not need a daemon.
     """
     files = [file for path in paths or (Path(),) for file in _files(path)]
-    found = {file: _read(file) for file in dict.fromkeys(files)}
+    tags_by_file = {file: _read(file) for file in dict.fromkeys(files)}
     if as_json:
         print_json(
             {
                 "schema": "coterie.tags/1",
-                "files": [{"file": str(file)} | tags_to_json(its) for file, its in found.items()],
+                "files": [{"file": str(file)} | tags_to_json(file_tags) for file, file_tags in tags_by_file.items()],
             }
         )
     else:
-        _print(found)
-    broken = any(problem.severity == "error" for its in found.values() for problem in its.problems)
+        _print(tags_by_file)
+    broken = any(problem.severity == "error" for file_tags in tags_by_file.values() for problem in file_tags.problems)
     context.exit(InvalidWorkflow.exit_code if broken else 0)
 
 
 def _files(path: Path) -> Iterator[Path]:
-    """The workflow files that a path stands for. Raises UserError for a folder that has none."""
+    """Yield the workflow files at a path. Raise UserError for a directory that has none."""
     if not path.is_dir():
         yield path
         return
-    folders = [path / name for name in FOLDERS if (path / name).is_dir()] or [path]
-    files = [file for folder in folders for file in sorted(folder.iterdir()) if file.suffix in (".yml", ".yaml")]
+    directories = [path / name for name in FOLDERS if (path / name).is_dir()] or [path]
+    files = [
+        file for directory in directories for file in sorted(directory.iterdir()) if file.suffix in (".yml", ".yaml")
+    ]
     if not files:
-        raise UserError(f"{path} has no workflow files", f"they belong into {path / FOLDERS[0]}")
+        raise UserError(f"{path} has no workflow files", f"workflows belong in {path / FOLDERS[0]}")
     yield from files
 
 
 def _read(file: Path) -> WorkflowTags:
-    """The tags of a file; one that cannot be read has that as its problem."""
+    """Read a file's tags. A read error is returned as a problem instead of being raised."""
     try:
         return read_tags_untrusted(workflow_content(file))
     except UserError as error:
         return WorkflowTags(why=BROKEN, problems=(Problem(error.message.removeprefix(f"{file}: "), Position(1, 1)),))
 
 
-def _print(found: dict[Path, WorkflowTags]) -> None:
+def _print(tags_by_file: dict[Path, WorkflowTags]) -> None:
     rows = [
         [
             str(file),
-            "nowhere" if its.why == BROKEN else ROUTES[its.route],
-            ", ".join(f"{tag.name} (line {tag.line})" for tag in its.tags),
-            its.why,
+            "nowhere" if file_tags.why == BROKEN else ROUTES[file_tags.route],
+            ", ".join(f"{tag.name} (line {tag.line})" for tag in file_tags.tags),
+            file_tags.why,
         ]
-        for file, its in found.items()
+        for file, file_tags in tags_by_file.items()
     ]
-    print_table(["file", "runs", "tags", "why"], rows, spare=["tags"])
-    for file, its in found.items():
-        for problem in its.warnings():
+    print_table(["file", "runs", "tags", "reason"], rows, spare=["tags"])
+    for file, file_tags in tags_by_file.items():
+        for problem in file_tags.warnings():
             say(problem_line(str(file), problem))
 
 
 def warn_of_github_tags(file: Path) -> None:
-    """Says that a workflow is tagged for GitHub, which keeps nobody from running it here."""
+    """Warn if a workflow is tagged for GitHub. It can still be run on the coterie."""
     content = workflow_content(file)
-    meant = [tag for tag, route in TAGS.items() if route == "github" and tag.encode() in content.lower()]
-    if not meant:
+    github_tags = [tag for tag, route in TAGS.items() if route == "github" and tag.encode() in content.lower()]
+    if not github_tags:
         return
     for tag in read_tags_untrusted(content).tags:
-        if tag.name in meant:
-            at = f"{file}:{tag.line}"
-            say(f"{paint('warning:', 'yellow', sys.stderr)} {at}: it is tagged `{tag.name}`, which belongs on GitHub")
+        if tag.name in github_tags:
+            location = f"{file}:{tag.line}"
+            say(f"{paint('warning:', 'yellow', sys.stderr)} {location}: the tag `{tag.name}` marks it as GitHub-only")

@@ -19,18 +19,18 @@ from coterie_protocols.errors import UserError
 @click.command("trigger", epilog="Example:  coterie workflow trigger push --ref main --directory .")
 @daemon_options
 @click.argument("event")
-@click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="github.event as JSON.")
-@click.option("--ref", metavar="REF", help="The branch, or refs/tags/…, of a push.")
+@click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload.")
+@click.option("--ref", metavar="REF", help="Pushed branch, or refs/tags/TAG.")
 @click.option(
-    "--type", "type_", metavar="TYPE", help="The activity type, as in `types`; of repository_dispatch its own."
+    "--type", "type_", metavar="TYPE", help="Activity type, as in `types`, or the repository_dispatch event type."
 )
-@click.option("--input", "inputs", multiple=True, metavar="K=V", help="An input of workflow_dispatch; may repeat.")
-@click.option("-w", "--workflow", default="", metavar="NAME", help="Only this registered workflow.")
+@click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow_dispatch input (repeatable).")
+@click.option("-w", "--workflow", default="", metavar="NAME", help="Trigger only this registered workflow.")
 @click.option(
     "--directory",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Look at the workflows in DIR/.github/workflows, not at the registered ones.",
+    help="Use the workflows in DIR/.github/workflows instead of the registered ones.",
 )
 def trigger(
     socket: Path | None,
@@ -43,58 +43,61 @@ def trigger(
     workflow: str,
     directory: Path | None,
 ) -> None:
-    """Start every workflow that listens to EVENT and whose filters let it through, and say of each why or why not.
+    """Start every workflow that EVENT triggers.
 
-    These are the registered ones, or those of a directory.
+    Applies to the registered workflows, or to those of --directory. Event filters are honored, and the output explains
+    why each workflow did or did not start.
     """
     if workflow and directory is not None:
-        raise UserError("--workflow names a registered one, not one of a --directory", "submit its file by itself")
+        raise UserError(
+            "--workflow and --directory cannot be used together", "to run one file, use `coterie workflow submit`"
+        )
     client = client_of(socket)
-    told = payload_of(event, payload, ref, type_)
+    event_payload = payload_of(event, payload, ref, type_)
     if directory is None:
-        request = {"event": event, "payload": told, "inputs": pairs(inputs, "--input ")}
+        request = {"event": event, "payload": event_payload, "inputs": pairs(inputs, "--input ")}
         if workflow:
             request["workflow"] = workflow
         document = client.trigger(request)
     else:
         document = {
             "schema": "coterie.trigger/1",
-            "outcomes": _trigger_directory(client, directory, event, told, inputs),
+            "outcomes": _trigger_directory(client, directory, event, event_payload, inputs),
         }
     if as_json:
         print_json(document)
         return
     if not document["outcomes"]:
-        say("there is no workflow to start" if directory else "no workflow is registered; or name a --directory")
+        say("no workflows to start" if directory else "no workflows are registered; register one or pass --directory")
     for outcome in document["outcomes"]:
         show(_line(outcome))
 
 
 def _line(outcome: OutcomeDocument) -> str:
     if outcome["run"] is None:
-        return f"{paint('–', 'dim')} {outcome['workflow']}: not started, {outcome['reason']}"
-    return f"{paint('✓', 'green')} {outcome['workflow']}: run {short_run(outcome['run'])}, since {outcome['reason']}"
+        return f"{paint('–', 'dim')} {outcome['workflow']}: not started: {outcome['reason']}"
+    return f"{paint('✓', 'green')} {outcome['workflow']}: run {short_run(outcome['run'])} ({outcome['reason']})"
 
 
 def _trigger_directory(
     client: Client, directory: Path, event: str, payload: Mapping[str, object], inputs: Sequence[str]
 ) -> list[OutcomeDocument]:
-    """Starts the workflows of a directory for an event, and returns the effect on each, as in coterie.trigger/1."""
+    """Start the workflows of a directory for an event, and return their outcomes as in coterie.trigger/1."""
     from coterie.cli.workflow.file import git_facts
     from coterie.source.git.changes import changed_paths
     from coterie_protocols.workflow.pull_requests import pull_request_payload
 
-    folder = directory / WORKFLOWS
-    files = sorted(path for path in folder.glob("*") if path.suffix in (".yml", ".yaml"))
+    workflows_dir = directory / WORKFLOWS
+    files = sorted(path for path in workflows_dir.glob("*") if path.suffix in (".yml", ".yaml"))
     if not files:
-        raise UserError(f"{folder} has no workflows", "name the top of a repository with --directory")
+        raise UserError(f"{workflows_dir} has no workflows", "pass the repository root to --directory")
     git = git_facts(directory.absolute())
-    told = cast("dict[str, Any]", dict(payload))
+    event_payload = cast("dict[str, Any]", dict(payload))
     if event == "push":
-        told = {"ref": git.get("ref", ""), "after": git.get("sha", ""), **told}
-    told = pull_request_payload(event, told, git)
-    changed = changed_paths(directory, event, told)
-    return [_outcome(client, file, event, told, changed, inputs) for file in files]
+        event_payload = {"ref": git.get("ref", ""), "after": git.get("sha", ""), **event_payload}
+    event_payload = pull_request_payload(event, event_payload, git)
+    changed = changed_paths(directory, event, event_payload)
+    return [_outcome(client, file, event, event_payload, changed, inputs) for file in files]
 
 
 def _outcome(

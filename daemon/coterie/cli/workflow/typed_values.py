@@ -1,4 +1,4 @@
-"""Values that are typed on a command line or in answer to a question, as the JSON that is wanted."""
+"""Convert strings from the command line or from prompts to typed JSON values."""
 
 import json
 import math
@@ -19,20 +19,20 @@ BOOLEANS = {
     **dict.fromkeys(("false", "no", "n", "0", "off"), False),
 }
 Form = Mapping[str, Any]
-"""A JSON Schema of an object, as `asks` has it."""
+"""The JSON Schema of an object, as found in an execution's `asks`."""
 
 TRIES_MAX = 100
 
 
 class WrongType(UserError):
-    """A text that is not of the type that is wanted."""
+    """A string cannot be converted to the expected type."""
 
     code = "bad-value"
     exit_code = 65
 
 
 def typed(name: str, text: str, type_: str, options: Sequence[Any] = ()) -> Any:
-    """`text` as a value of a JSON Schema type, or as one of `options`. Raises WrongType, which names it by `name`."""
+    """Convert `text` to a JSON Schema type, or to one of `options`. Raise WrongType, mentioning `name`."""
     for option in options:
         if text == option or text == _shown(option):
             return option
@@ -49,35 +49,37 @@ def typed(name: str, text: str, type_: str, options: Sequence[Any] = ()) -> Any:
             return text
 
 
-def pairs(texts: Iterable[str], option: str) -> dict[str, str]:
-    """K=V texts by name. Raises UserError where one has no `=`, or where a name is there twice."""
-    found: dict[str, str] = {}
-    for text in texts:
+def pairs(assignments: Iterable[str], option: str) -> dict[str, str]:
+    """Parse K=V strings. Raise UserError for a missing `=` or a duplicate name."""
+    values: dict[str, str] = {}
+    for text in assignments:
         name, equals, value = text.partition("=")
         if not name or not equals:
             raise UserError(f"{option}{text!r} is not of the form NAME=VALUE", f"for example: {option}target=prod")
-        if name in found:
-            raise UserError(f"{name} is given twice", "give it once")
-        found[name] = value
-    return found
+        if name in values:
+            raise UserError(f"{name} is specified twice", "remove the duplicate")
+        values[name] = value
+    return values
 
 
 def property_value(name: str, text: str, schema: Mapping[str, Any]) -> Any:
-    """`text` as a value of a property of a JSON Schema. Raises WrongType."""
+    """Convert `text` according to a JSON Schema property. Raise WrongType if it does not match."""
     return typed(name, text, str(schema.get("type", "string")), schema.get("enum", ()))
 
 
-def typed_inputs(spec: "WorkflowSpec", texts: Sequence[str]) -> dict[str, Any]:
-    """K=V texts as the workflow declares its inputs; what it does not declare is text. Raises UserError, BadInputs."""
+def typed_inputs(spec: "WorkflowSpec", assignments: Sequence[str]) -> dict[str, Any]:
+    """Parse K=V strings by the workflow's input types; undeclared inputs stay strings. Raise UserError or BadInputs."""
     from coterie.engine.model import checked_inputs
 
-    declared = {each.name: each for each in spec.inputs}
-    given: dict[str, Any] = {}
-    for name, text in pairs(texts, "--input ").items():
-        known = declared.get(name)
-        given[name] = text if known is None else typed(f"input {name}", text, known.type, known.options)
-    checked_inputs(spec, given)  # raises; the defaults are filled in where it is executed
-    return given
+    declared = {input_spec.name: input_spec for input_spec in spec.inputs}
+    inputs: dict[str, Any] = {}
+    for name, text in pairs(assignments, "--input ").items():
+        declaration = declared.get(name)
+        inputs[name] = (
+            text if declaration is None else typed(f"input {name}", text, declaration.type, declaration.options)
+        )
+    checked_inputs(spec, inputs)  # validates only; defaults are applied at execution
+    return inputs
 
 
 def _boolean(name: str, text: str) -> bool:
@@ -88,15 +90,15 @@ def _boolean(name: str, text: str) -> bool:
 
 
 def _number(name: str, text: str, kind: type[int] | type[float]) -> float:
-    word = "a whole number" if kind is int else "a number"
-    for read in (int, kind):  # 3 stays 3 where any number will do
+    expected = "an integer" if kind is int else "a number"
+    for convert in (int, kind):  # keeps 3 an int even where floats are allowed
         try:
-            value = read(text)
+            value = convert(text)
         except ValueError:
             continue
         if math.isfinite(value):
             return value
-    raise WrongType(f"{name} must be {word}, not {text!r}")
+    raise WrongType(f"{name} must be {expected}, not {text!r}")
 
 
 def _json(name: str, text: str, type_: str) -> Any:
@@ -106,7 +108,7 @@ def _json(name: str, text: str, type_: str) -> Any:
         value = None
     if not isinstance(value, dict if type_ == "object" else list):
         raise WrongType(f"{name} must be a JSON {type_}, not {text!r}")
-    return value  # whatever JSON it is
+    return value  # any JSON object or array
 
 
 def _shown(option: Any) -> str:
@@ -114,29 +116,29 @@ def _shown(option: Any) -> str:
 
 
 def fields_of(form: Form) -> dict[str, Mapping[str, Any]]:
-    """The schema of each field, by name."""
+    """Return the schema of each field by name."""
     return dict(form.get("properties", {}))
 
 
-def filled(form: Form, texts: Mapping[str, str]) -> dict[str, Any]:
-    """Reads the texts as answers to a form. Raises UserError for an unknown field, WrongType for a wrong type."""
+def filled(form: Form, answers: Mapping[str, str]) -> dict[str, Any]:
+    """Parse the answers to a form. Raise UserError for an unknown or missing field, and WrongType for a bad value."""
     fields = fields_of(form)
-    unknown = [name for name in texts if name not in fields]
+    unknown = [name for name in answers if name not in fields]
     if unknown:
         raise UserError(f"the form has no field {unknown[0]!r}", described(form))
-    missing = [name for name in form.get("required", ()) if name not in texts]
+    missing = [name for name in form.get("required", ()) if name not in answers]
     if missing:
-        raise UserError(f"{', '.join(missing)} must be given", described(form))
-    return {name: property_value(name, text, fields[name]) for name, text in texts.items()}
+        raise UserError(f"missing required fields: {', '.join(missing)}", described(form))
+    return {name: property_value(name, text, fields[name]) for name, text in answers.items()}
 
 
 def described(form: Form) -> str:
-    """The fields in one line, with what each may be."""
+    """Describe the form's fields and their types in one line."""
     return "fields: " + ", ".join(f"{name} ({_kind(schema)})" for name, schema in fields_of(form).items())
 
 
 def ask_person(form: Form, step: str) -> dict[str, Any]:
-    """Asks at the terminal, field by field; what is left empty has its default, or is left out."""
+    """Prompt for each field in the terminal. An empty answer selects the default or omits the field."""
     say(paint(str(form.get("title") or step), "bold"))
     required = set(form.get("required", ()))
     answer: dict[str, Any] = {}
@@ -148,35 +150,37 @@ def ask_person(form: Form, step: str) -> dict[str, Any]:
 
 
 def _field(name: str, schema: Mapping[str, Any], required: bool) -> Any:
-    """Asks for a field until the answer fits; None where it was left empty."""
+    """Prompt until the answer is valid. Return None if an optional field is left empty."""
     if "default" in schema and schema["default"] is not None:
-        shown: str | None = _text(schema["default"])
+        default_text: str | None = _text(schema["default"])
     else:
-        shown = None if required else ""
-    label = one_line(f"  {schema.get('title') or name} ({_kind(schema)})" + (f" [{shown}]" if shown else ""))
+        default_text = None if required else ""
+    label = one_line(
+        f"  {schema.get('title') or name} ({_kind(schema)})" + (f" [{default_text}]" if default_text else "")
+    )
     for _ in range(TRIES_MAX):
-        text: str = click.prompt(label, default=shown, show_default=False, err=True, type=str)
+        text: str = click.prompt(label, default=default_text, show_default=False, err=True, type=str)
         if not text and not required:
             return None
         try:
             return _checked(name, text, schema)
-        except WrongType as misfit:
-            say(f"  {misfit.message}")
-    raise UserError(f"{name} has no answer that fits after {TRIES_MAX} tries", "give it as NAME=VALUE")
+        except WrongType as error:
+            say(f"  {error.message}")
+    raise UserError(f"no valid value for {name} after {TRIES_MAX} attempts", "pass it as NAME=VALUE")
 
 
 def _checked(name: str, text: str, schema: Mapping[str, Any]) -> Any:
     value = property_value(name, text, schema)
     size: float | None = None
     if isinstance(value, str):
-        size, low, high, what = len(value), schema.get("minLength"), schema.get("maxLength"), "characters"
+        size, low, high, unit = len(value), schema.get("minLength"), schema.get("maxLength"), "characters"
     else:
-        low, high, what = schema.get("minimum"), schema.get("maximum"), ""
+        low, high, unit = schema.get("minimum"), schema.get("maximum"), ""
         size = value if isinstance(value, int | float) and not isinstance(value, bool) else None
     if size is not None and low is not None and size < low:
-        raise WrongType(f"{name} must be at least {low:g} {what}".rstrip())
+        raise WrongType(f"{name} must be at least {low:g} {unit}".rstrip())
     if size is not None and high is not None and size > high:
-        raise WrongType(f"{name} must be at most {high:g} {what}".rstrip())
+        raise WrongType(f"{name} must be at most {high:g} {unit}".rstrip())
     return value
 
 

@@ -1,6 +1,6 @@
-"""`coterie workflow watch`: follows a run or an execution to its end.
+"""`coterie workflow watch`: follow a run or an execution until it finishes.
 
-As a live picture at a terminal, else as lines or JSON lines.
+Shows a live view in a terminal, and otherwise prints text or JSON lines.
 """
 
 import os
@@ -55,50 +55,52 @@ GO_ON = frozenset({"queued", "pending", "running"})
 @optional_run
 @click.pass_context
 def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None) -> None:
-    """Follow RUN to its end; the exit code is its result. Without RUN it is the one that runs now.
+    """Watch RUN until it finishes, and exit with its result.
 
-    That is 0 for success and 1 for anything else. Ctrl-C leaves the run alone.
-    --json prints the run as one object a line each time it changes.
+    Without RUN, watches the active run. Exits with 0 on success and 1 otherwise. Ctrl-C stops watching but does not
+    cancel the run. With --json, prints the run as one object per line whenever it changes.
     """
-    client, found = _the_one_that_runs(socket, as_json) if run is None else find_run(socket, run)
-    if is_execution(found):
-        context.exit(watch_execution(client, found["id"], as_json))
-    context.exit(watch_run(client, found["run"], as_json))
+    client, target = _the_one_that_runs(socket, as_json) if run is None else find_run(socket, run)
+    if is_execution(target):
+        context.exit(watch_execution(client, target["id"], as_json))
+    context.exit(watch_run(client, target["run"], as_json))
 
 
 def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
-    """Asks which where several do. Raises NotFound where none does, UserError where nobody can be asked."""
-    from coterie.cli.local.local_client import LocalClient  # `coterie run` does without
+    """Return the active run, prompting if there are several.
+
+    Raise NotFound if there is none, and UserError if there are several and prompting is impossible.
+    """
+    from coterie.cli.local.local_client import LocalClient  # Not needed by `coterie run`.
 
     local = LocalClient()
     running: list[tuple[Client, RunOrExecutionDocument]] = [
-        (local, each) for each in local.newest(LOOKED_THROUGH) if _runs(each)
+        (local, document) for document in local.newest(LOOKED_THROUGH) if _runs(document)
     ]
     client = client_of(socket)
     try:
-        there: list[RunOrExecutionDocument] = [
+        daemon_runs: list[RunOrExecutionDocument] = [
             *client.runs(LOOKED_THROUGH)["runs"],
             *executions_of(client, LOOKED_THROUGH),
         ]
-        running += [(client, each) for each in there if _runs(each)]
+        running += [(client, document) for document in daemon_runs if _runs(document)]
     except DaemonNotRunning:
         if not running:
             raise
     if not running:
-        raise NotFound("nothing runs now", "see how the newest run went: coterie status last")
+        raise NotFound("no runs are in progress", "to see the most recent run: coterie status last")
     if len(running) == 1:
         return running[0]
     if as_json or not somebody_sits_here():
-        names = ", ".join(_called(each) for _, each in running)
-        raise UserError(f"{len(running)} runs are under way: {names}", "name one: coterie watch RUN")
-    for number, (_, each) in enumerate(running, 1):
-        say(f"{number}  {_called(each)}, {age(created_at(each))}")
-    chosen: int = click.prompt("Which one", type=click.IntRange(1, len(running)), default=1, err=True)
+        names = ", ".join(_called(document) for _, document in running)
+        raise UserError(f"{len(running)} runs are in progress: {names}", "specify one: coterie watch RUN")
+    for number, (_, document) in enumerate(running, 1):
+        say(f"{number}  {_called(document)}, {age(created_at(document))}")
+    chosen: int = click.prompt("Select a run", type=click.IntRange(1, len(running)), default=1, err=True)
     return running[chosen - 1]
 
 
 def somebody_sits_here() -> bool:
-    """Can a question be asked and answered?"""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -110,11 +112,11 @@ def _called(document: RunOrExecutionDocument) -> str:
     return f"{short_run(id_of(document))} ({document['workflow']})"
 
 
-def _leave(what: str, run: str) -> int:
-    """Says after Ctrl-C that nothing was stopped, and how to."""
+def _leave(subject: str, run: str) -> int:
+    """After Ctrl-C, explain that the run continues and how to cancel it."""
     name = short_run(run)
-    say(f"{what} continues; follow it again: coterie workflow watch {name}")
-    say(f"stop it: coterie workflow cancel {name}")
+    say(f"{subject} continues; to watch it again: coterie workflow watch {name}")
+    say(f"to cancel it: coterie workflow cancel {name}")
     return EXIT_INTERRUPTED
 
 
@@ -123,36 +125,36 @@ def _can_draw() -> bool:
 
 
 def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False) -> int:
-    """Shows a run until it has ended and returns the exit code; Ctrl-C leaves the run alone."""
+    """Show a run until it finishes and return the exit code. Ctrl-C does not cancel the run."""
     try:
         code = show_run(client, run, as_json, final_only)
     except KeyboardInterrupt:
         return _leave("the run", run)
     if code == EXIT_FAILED and not as_json:
-        say(f"see what the jobs printed: coterie workflow logs {short_run(run)}")
-        say(f"run again what failed: {rerun_command(client.run(run))}")
+        say(f"to see the logs: coterie workflow logs {short_run(run)}")
+        say(f"to rerun the failed jobs: {rerun_command(client.run(run))}")
     return code
 
 
 def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
-    """Shows a run until it has ended, then what failed in it; returns the exit code.
+    """Show a run until it finishes, then its failures, and return the exit code.
 
-    With `as_json` and `final_only` that is one document.
+    With `as_json` and `final_only`, print only the final document.
     """
     follower = RunFollower(client, run)
     if as_json:
-        ended = _print_states(_states(follower), final_only)
+        final = _print_states(_states(follower), final_only)
     elif _can_draw():
         from coterie.cli.render.live import watch_run_live
 
-        ended = watch_run_live(client, follower)
+        final = watch_run_live(client, follower)
     else:
-        ended = _run_as_lines(client, follower)
-    if ended["status"] == "failure" and not as_json:
-        jobs = client.run_steps(ended["run"])["jobs"]
-        print_steps(ended, jobs, everything=False)
-        print_failures(failures_of(client, ended, jobs))
-    return 0 if ended["status"] == "success" else EXIT_FAILED
+        final = _run_as_lines(client, follower)
+    if final["status"] == "failure" and not as_json:
+        jobs = client.run_steps(final["run"])["jobs"]
+        print_steps(final, jobs, everything=False)
+        print_failures(failures_of(client, final, jobs))
+    return 0 if final["status"] == "success" else EXIT_FAILED
 
 
 def _states(follower: RunFollower) -> Iterator[RunDocument]:
@@ -165,18 +167,18 @@ def _states(follower: RunFollower) -> Iterator[RunDocument]:
 
 
 def _print_states(states: Iterable[State], final_only: bool) -> State:
-    """Prints every new state, or only the last one, and returns that."""
-    told: State | None = None
+    """Print each new state, or only the final one, and return the final state."""
+    previous: State | None = None
     for state in states:
-        if state != told and (not final_only or state["status"] in RUN_ENDED | ENDED):
+        if state != previous and (not final_only or state["status"] in RUN_ENDED | ENDED):
             print_json(state)
-        told = state
-    return _ended(told)
+        previous = state
+    return _ended(previous)
 
 
 def _run_as_lines(client: Client, follower: RunFollower) -> RunDocument:
-    """Prints a line for each transition of a job."""
-    told = dict[str, str]()
+    """Print a line for each state change of a job."""
+    printed = dict[str, str]()
     names = peer_names(client.members())
     run = follower.run
     for run in _states(follower):
@@ -184,16 +186,16 @@ def _run_as_lines(client: Client, follower: RunFollower) -> RunDocument:
             if job["peer"] and job["peer"] not in names:
                 names = {**names, **_names(client)}
             line = job_line(job, names)
-            if told.get(job["id"]) != line:
-                told[job["id"]] = line
+            if printed.get(job["id"]) != line:
+                printed[job["id"]] = line
                 show(f"{job['id']}: {line}")
-    took = duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    show(f"{run['run']}: {run['status']} after {took}")
+    elapsed = duration(seconds_between(run["submitted_at"], run["ended_at"]))
+    show(f"{run['run']}: {run['status']} after {elapsed}")
     return run
 
 
 def job_line(job: JobDocument, names: dict[str, str]) -> str:
-    """A job's state in words."""
+    """Describe a job's state in one line."""
     placed = job["status"] not in ("waiting", "queued", "skipped") and job["peer"]
     state = f"{job['status']} on {peer_of(job, names)}" if placed else job["status"]
     return state_line(state, job["attempt"], ran_for(job) if job["ended_at"] else "", job_note(job))
@@ -203,24 +205,25 @@ def _names(client: Client) -> dict[str, str]:
     try:
         return peer_names(client.members())
     except UserError:
-        return {}  # the stream of events tells soon enough if the daemon is gone
+        return {}  # the event stream will report a disconnected daemon
 
 
 def watch_execution(client: Client, execution: str, as_json: bool, final_only: bool = False) -> int:
-    """Shows an execution until it has ended and returns the exit code; Ctrl-C leaves it alone."""
+    """Show an execution until it finishes and return the exit code. Ctrl-C does not cancel it."""
     try:
-        ended = show_execution(DaemonSource(client, execution), as_json, final_only)
+        final = show_execution(DaemonSource(client, execution), as_json, final_only)
     except KeyboardInterrupt:
-        return _leave("it", execution)
-    return 0 if ended["status"] == "completed" else EXIT_FAILED
+        return _leave("the execution", execution)
+    return 0 if final["status"] == "completed" else EXIT_FAILED
 
 
 def show_execution(
     source: ExecutionSource, as_json: bool, final_only: bool, on_ask: OnAsk | None = None
 ) -> ExecutionDocument:
-    """Shows an execution until it has ended, and returns how; with `as_json` and `final_only` one document.
+    """Show an execution until it finishes, and return its final state.
 
-    `on_ask` is called with each new question, and answers it; without it people are told how to.
+    With `as_json` and `final_only`, print only the final document. `on_ask` is called to answer each new input request.
+    Without it, the command that answers the request is printed.
     """
     if as_json:
         return _print_states(_states_answered(source, on_ask), final_only)
@@ -232,63 +235,63 @@ def show_execution(
 
 
 def _states_answered(source: ExecutionSource, on_ask: OnAsk | None) -> Iterator[ExecutionDocument]:
-    asked = set[str]()
+    prompted = set[str]()
     for event, document in source.events():
         if event == "execution":
-            for ask in new_asks(document, asked):
+            for ask in new_asks(document, prompted):
                 if on_ask is not None:
                     on_ask(ask)
             yield document
 
 
 def _execution_as_lines(source: ExecutionSource, on_ask: OnAsk | None) -> ExecutionDocument:
-    """Prints a line for each transition of a step."""
-    told = dict[str, str]()
-    asked = set[str]()
+    """Print a line for each state change of a step."""
+    printed = dict[str, str]()
+    prompted = set[str]()
     last: ExecutionDocument | None = None
     for event, document in source.events():
         if event == "step":
-            _tell(document, told)
+            _tell(document, printed)
         elif event == "execution":
             if last is None:
-                _tell_begun(source, told)
-            for ask in new_asks(document, asked):
+                _tell_begun(source, printed)
+            for ask in new_asks(document, prompted):
                 _tell_asked(document, ask, on_ask)
             last = document
         elif event == "line":
             show(f"{document['step']} | {readable(document['text']) or ''}")
-    ended = _ended(last)
-    why = f": {first_line(ended['reason'])}" if ended["reason"] else ""
-    took = f" after {ran_for(ended)}" if ended["started_at"] else ""
-    show(f"{ended['id']}: {ended['status']}{took}, {steps_done(ended['counts'])}{why}")
-    return ended
+    final = _ended(last)
+    reason = f": {first_line(final['reason'])}" if final["reason"] else ""
+    elapsed = f" after {ran_for(final)}" if final["started_at"] else ""
+    show(f"{final['id']}: {final['status']}{elapsed}, {steps_done(final['counts'])}{reason}")
+    return final
 
 
-def _tell(step: ExecutionStepDocument, told: dict[str, str]) -> None:
+def _tell(step: ExecutionStepDocument, printed: dict[str, str]) -> None:
     line = step_line(step)
-    if told.get(step["id"]) != line and not (step["state"] in WAITING and not step["attempt"]):
-        told[step["id"]] = line
+    if printed.get(step["id"]) != line and not (step["state"] in WAITING and not step["attempt"]):
+        printed[step["id"]] = line
         show(f"{step['id']}: {line}")
 
 
-def _tell_begun(source: ExecutionSource, told: dict[str, str]) -> None:
-    """Prints what happened before anybody watched."""
-    begun = [step for step in source.steps() if step["state"] in BEGUN]
-    for step in islice(begun, BEGUN_SHOWN_MAX):
-        _tell(step, told)
-    if len(begun) > BEGUN_SHOWN_MAX:
-        show(f"... and {len(begun) - BEGUN_SHOWN_MAX} more that have begun")
+def _tell_begun(source: ExecutionSource, printed: dict[str, str]) -> None:
+    """Print the steps that started before the watch command did."""
+    started = [step for step in source.steps() if step["state"] in BEGUN]
+    for step in islice(started, BEGUN_SHOWN_MAX):
+        _tell(step, printed)
+    if len(started) > BEGUN_SHOWN_MAX:
+        show(f"... and {len(started) - BEGUN_SHOWN_MAX} more started steps")
 
 
 def _tell_asked(execution: ExecutionDocument, ask: AskDocument, on_ask: OnAsk | None) -> None:
     if on_ask is not None:
-        show(f"{ask['step']}: asks: {asked_for(ask)}")
+        show(f"{ask['step']}: waiting for input: {asked_for(ask)}")
         on_ask(ask)
         return
-    show(f"{ask['step']}: asks: {asked_for(ask)}; answer it: {answer_command(execution, ask)}")
+    show(f"{ask['step']}: waiting for input: {asked_for(ask)}; to answer: {answer_command(execution, ask)}")
 
 
 def _ended(execution: State | None) -> State:
     if execution is None:
-        raise StreamEnded("the daemon told nothing of the execution", "see its log, or try again")
+        raise StreamEnded("the daemon sent no state for the execution", "check the daemon's log, or try again")
     return execution
