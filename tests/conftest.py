@@ -1,4 +1,4 @@
-"""Fixtures and rules for all tests: none of them depends on how it was started, or on how busy the machine is."""
+"""Fixtures and hooks for all tests. They make tests independent of how pytest was started and of system load."""
 
 import os
 import signal
@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from support.browser import Browser, browser
 from support.tools import require_tool
 
-signal.signal(signal.SIGINT, signal.default_int_handler)  # also where the runner itself ignores it
+signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 
 settings.register_profile(
@@ -25,11 +25,11 @@ TESTS = Path(__file__).parent
 
 
 LONG = ("compat", "interop", "namespaces", "packaging", "simulation", "testnet")
-"""Folders with the longest tests."""
+"""The directories that contain the slowest tests."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Long tests begin first: one that begins last keeps a single processor busy, and the others idle."""
+    """Start slow tests first. A slow test that starts last keeps one CPU busy while the others are idle."""
     items.sort(key=lambda item: item.path.relative_to(TESTS).parts[0] not in LONG)
 
 
@@ -38,7 +38,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Applies the `needs_tool` markers. pytest has evaluated `skipif` by now, and has not yet set up fixtures."""
+    """Apply the `needs_tool` markers. At this point pytest has evaluated `skipif` but has not set up fixtures."""
     for marker in item.iter_markers("needs_tool"):
         require_tool(*marker.args)
 
@@ -52,11 +52,11 @@ def chromium() -> Browser:
 @pytest.fixture
 def tiny_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 64 KiB."""
-    place = tmp_path / "tiny"
-    place.mkdir()
+    mount_point = tmp_path / "tiny"
+    mount_point.mkdir()
     if os.geteuid() != 0:
         pytest.skip("only root can mount a tiny file system")
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(place)], check=False).returncode:
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(mount_point)], check=False).returncode:
         pytest.skip("tmpfs cannot be mounted here")
-    yield place
-    subprocess.run(["umount", str(place)], check=True)
+    yield mount_point
+    subprocess.run(["umount", str(mount_point)], check=True)

@@ -36,7 +36,7 @@ def commands(command, path="coterie") -> Iterator[str]:
         if isinstance(parameter, click.Argument):
             yield f"argument {path} {parameter.name}"
         else:
-            yield from (f"option {path} {word}" for word in (*parameter.opts, *parameter.secondary_opts))
+            yield from (f"option {path} {flag}" for flag in (*parameter.opts, *parameter.secondary_opts))
     if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):
@@ -73,15 +73,15 @@ def members(path, value) -> Iterator[str]:
 def parameters(path, value) -> Iterator[str]:
     if callable(value):
         try:
-            found = inspect.signature(value).parameters
+            parameter_names = inspect.signature(value).parameters
         except (TypeError, ValueError):  # built in, without a signature
             return
-        yield from (f"{path}({name})" for name in found if name != "self")
+        yield from (f"{path}({name})" for name in parameter_names if name != "self")
 
 
 def routes() -> Iterator[str]:
-    parts = [name for name in inspect.signature(create_app).parameters if name != "version"]
-    api = create_app(**dict.fromkeys(parts, Mock()), version="0").openapi()
+    dependencies = [name for name in inspect.signature(create_app).parameters if name != "version"]
+    api = create_app(**dict.fromkeys(dependencies, Mock()), version="0").openapi()
     schemas = api["components"]["schemas"]
     for path, methods in api["paths"].items():
         for method, operation in methods.items():
@@ -92,8 +92,8 @@ def routes() -> Iterator[str]:
                     yield f"{route} {parameter['in']} {parameter['name']}"
             for body in operation.get("requestBody", {}).get("content", {}).values():
                 yield from (f"{route} takes {field}" for field in fields(body.get("schema", {}), schemas))
-            for code, answer in operation["responses"].items():
-                for body in answer.get("content", {}).values() if code.startswith("2") else ():
+            for code, response in operation["responses"].items():
+                for body in response.get("content", {}).values() if code.startswith("2") else ():
                     yield from (f"{route} gives {field}" for field in fields(body.get("schema", {}), schemas))
 
 
@@ -102,7 +102,7 @@ def fields(schema, schemas, seen=()) -> Iterator[str]:
         name = schema["$ref"].rsplit("/", 1)[-1]
         if name not in seen:
             yield from fields(schemas[name], schemas, (*seen, name))
-    for part in (each for key in ("anyOf", "allOf", "oneOf") for each in schema.get(key, [])):
+    for part in (subschema for key in ("anyOf", "allOf", "oneOf") for subschema in schema.get(key, [])):
         yield from fields(part, schemas, seen)
     if "items" in schema:
         yield from (f"[].{field}" for field in fields(schema["items"], schemas, seen))

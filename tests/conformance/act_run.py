@@ -1,4 +1,4 @@
-"""Runs a workflow of act's own test suite with `coterie workflow run`, as its user would."""
+"""Runs a workflow from act's test suite through `coterie workflow run`."""
 
 import json
 import os
@@ -12,9 +12,9 @@ from coterie.local.store.directories import RUN_FILE
 
 RUN_S_MAX = 120.0
 LABELS = ("macos-latest",)
-"""The labels that act's suite maps to the host beside those that this machine stands in for anyway."""
+"""Labels that act's suite maps to the host, in addition to the ones that Coterie accepts by default."""
 MIRRORS = os.environ.get("ACTION_MIRRORS", "")
-"""A folder of git mirrors of the action repositories that some cases use."""
+"""A directory with git mirrors of the action repositories that some cases use."""
 ARGUMENTS: Mapping[str, tuple[str, ...]] = {
     "uses-workflow": ("--secret", "secret=keep_it_private"),
     "secrets": ("--secret-file", "secrets/.secrets", "--env-file", "secrets/.env"),
@@ -24,16 +24,16 @@ ARGUMENTS: Mapping[str, tuple[str, ...]] = {
 
 
 def arguments_of(case: Mapping[str, Any], workdir: Path) -> list[str]:
-    """The options of `coterie workflow run` that stand for how act runs the case."""
-    folder = workdir / case["name"]
-    arguments = [str(folder), "--event", case["event"], "--source", str(workdir), "--checked-out"]
+    """Return the `coterie workflow run` arguments that are equivalent to act's invocation of the case."""
+    case_dir = workdir / case["name"]
+    arguments = [str(case_dir), "--event", case["event"], "--source", str(workdir), "--checked-out"]
     arguments += ["--env", "ACT=true", "--actor", "nektos/act"]
     for label in LABELS:
         arguments += ["--label", label]
-    if (folder / "event.json").exists():
-        arguments += ["--payload", str(folder / "event.json")]
-    if (folder / "config" / "config.yml").exists():
-        for line in (folder / "config" / "config.yml").read_text().splitlines()[1:]:
+    if (case_dir / "event.json").exists():
+        arguments += ["--payload", str(case_dir / "event.json")]
+    if (case_dir / "config" / "config.yml").exists():
+        for line in (case_dir / "config" / "config.yml").read_text().splitlines()[1:]:
             action, path = line.strip().rsplit(": ", 1)
             arguments += ["--action", f"{action}={workdir.parent / path}"]
     for job in case.get("host_jobs") or ():
@@ -43,14 +43,14 @@ def arguments_of(case: Mapping[str, Any], workdir: Path) -> list[str]:
     return [*arguments, *ARGUMENTS.get(case["name"], ())]
 
 
-def run_case(case: Mapping[str, Any], workdir: Path, *more: str) -> dict[str, Any]:
-    """Runs a case, and returns its success, its output, and its jobs as they were kept."""
+def run_case(case: Mapping[str, Any], workdir: Path, *extra_arguments: str) -> dict[str, Any]:
+    """Run a case and return whether it succeeded, its output and its saved jobs."""
     state = workdir.parents[2] / "state"
-    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", *arguments_of(case, workdir), *more]
+    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", *arguments_of(case, workdir), *extra_arguments]
     modules = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
     env = {**os.environ, "XDG_STATE_HOME": str(state), "HOME": str(workdir.parents[2]), "PYTHONPATH": modules}
-    known = set(_runs(state))
-    done = subprocess.run(
+    earlier_runs = set(_runs(state))
+    process = subprocess.run(
         command,
         cwd=workdir,
         env=env,
@@ -61,12 +61,12 @@ def run_case(case: Mapping[str, Any], workdir: Path, *more: str) -> dict[str, An
         stdin=subprocess.DEVNULL,
     )
     jobs: dict[str, Any] = {}
-    for file in set(_runs(state)) - known:
+    for file in set(_runs(state)) - earlier_runs:
         for line in file.read_text().splitlines():
             entry = json.loads(line)
             if "job" in entry:
                 jobs[entry["job"]["id"]] = entry["job"]
-    return {"success": done.returncode == 0, "jobs": jobs, "log": done.stdout + done.stderr}
+    return {"success": process.returncode == 0, "jobs": jobs, "log": process.stdout + process.stderr}
 
 
 def _runs(state: Path) -> list[Path]:

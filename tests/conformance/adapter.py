@@ -17,42 +17,42 @@ from coterie_protocols.workflow.yaml_reader import DEPTH_MAX
 
 
 def evaluate(expression: str, contexts: Mapping[str, Json]) -> Json:
-    """The value of `expression` where exactly `contexts` are known."""
+    """Evaluate `expression` with only `contexts` available."""
     tree = expressions.parse_expression(expression, [name.lower() for name in contexts], HOST_FUNCTIONS)
     return expressions.evaluate(tree, contexts)
 
 
 def parse(name: str, text: str, files: Mapping[str, str] | None) -> dict[str, Json]:
-    """The jobs of a file as GitHub's reader lists them, with its warnings, or its errors in GitHub's form."""
-    head = _head(name)
+    """Return a file's jobs and warnings, or its errors, in the format of GitHub's workflow parser."""
+    header = _head(name)
     try:
-        workflow, reading, _ = read_workflow(
+        workflow, report, _ = read_workflow(
             name,
             text,
             files,
-            depth_max=_limit(head, "max-depth", DEPTH_MAX),
-            calls_deep_max=_limit(head, "max-nested-reusable-workflows-depth", CALLS_DEEP_MAX),
+            depth_max=_limit(header, "max-depth", DEPTH_MAX),
+            calls_deep_max=_limit(header, "max-nested-reusable-workflows-depth", CALLS_DEEP_MAX),
         )
-    except UnplannableWorkflow as unplannable:
-        return {"errors": [_error(name, problem) for problem in unplannable.problems]}
-    warnings: list[Json] = [_error(name, problem) for problem in reading.problems]
+    except UnplannableWorkflow as error:
+        return {"errors": [_error(name, problem) for problem in error.problems]}
+    warnings: list[Json] = [_error(name, problem) for problem in report.problems]
     return {"jobs": [_job(job) for job in workflow.jobs], "warnings": warnings}
 
 
 def _head(name: str) -> str:
-    """The settings of a case, which stand in its first document and which the driver does not hand on."""
+    """Return the first YAML document of a case. It holds the case's settings, which the driver does not pass on."""
     file = FOLDER / "reader" / name.rpartition("/")[2]
     return file.read_bytes().decode().partition("---")[0] if file.is_file() else ""
 
 
-def _limit(head: str, setting: str, otherwise: int) -> int:
-    found = re.search(rf"^{setting}: (\d+)", head, re.MULTILINE)
-    return int(found[1]) if found else otherwise
+def _limit(header: str, setting: str, default: int) -> int:
+    match = re.search(rf"^{setting}: (\d+)", header, re.MULTILINE)
+    return int(match[1]) if match else default
 
 
 def _error(name: str, problem: Problem) -> str:
-    at = problem.holder or problem.position
-    return f"{name} (Line: {at.line}, Col: {at.column}): {problem.message}"
+    position = problem.holder or problem.position
+    return f"{name} (Line: {position.line}, Col: {position.column}): {problem.message}"
 
 
 def _job(job: JobFile) -> dict[str, Json]:
@@ -64,7 +64,7 @@ def _job(job: JobFile) -> dict[str, Json]:
 
 
 def _wrapped(source: str | None) -> str:
-    """The condition with the `success() &&` that GitHub adds when no status function occurs in it."""
+    """Prefix the condition with `success() &&` if it has no status function, as GitHub does."""
     if not source:
         return "success()"
     has_status = expressions.has_status_function(expressions.parse_expression(source))
@@ -72,5 +72,5 @@ def _wrapped(source: str | None) -> str:
 
 
 def run(case: Mapping[str, Any], workdir: Path) -> dict[str, Any]:
-    """Runs a workflow of act's suite by `coterie workflow run`."""
+    """Run a workflow from act's suite through `coterie workflow run`."""
     return run_case(case, workdir)

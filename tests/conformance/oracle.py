@@ -1,4 +1,4 @@
-"""GitHub's own reader of workflows and expressions, as a process that answers line by line."""
+"""Runs GitHub's workflow and expression parsers in a subprocess that speaks JSON Lines."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ _SCRIPT: Final = r"""
 import {register} from "node:module";
 import readline from "node:readline";
 
-// The packages import JSON in a way that node has since given up.
+// The packages import JSON with a syntax that Node.js no longer supports.
 register("data:text/javascript," + encodeURIComponent(`
   import {readFile} from "node:fs/promises";
   export async function load(url, context, next) {
@@ -43,42 +43,46 @@ async function read({text}) {
 }
 
 for await (const line of readline.createInterface({input: process.stdin})) {
-  const question = JSON.parse(line);
-  let answer;
+  const request = JSON.parse(line);
+  let response;
   try {
-    answer = "text" in question ? await read(question) : evaluate(question);
+    response = "text" in request ? await read(request) : evaluate(request);
   } catch (error) {
-    answer = {error: error.message};
+    response = {error: error.message};
   }
-  process.stdout.write(JSON.stringify(answer) + "\n");
+  process.stdout.write(JSON.stringify(response) + "\n");
 }
 """
 
 
 class Oracle:
-    """One process of node; whoever made it closes it."""
+    """A Node.js process that runs GitHub's parsers. The caller must close it."""
 
     def __init__(self) -> None:
         command = ["node", "--input-type=module", "--eval", _SCRIPT]
-        folder = node_packages(*PACKAGES)
-        self._node = subprocess.Popen(command, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        packages_dir = node_packages(*PACKAGES)
+        self._node = subprocess.Popen(
+            command, cwd=packages_dir, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
 
-    def ask(self, **question: Any) -> Any:
-        """Asks GitHub's code about an `expression` with its `contexts`, or about the `text` of a workflow."""
+    def ask(self, **request: Any) -> Any:
+        """Evaluate an `expression` with its `contexts`, or parse the `text` of a workflow."""
         assert self._node.stdin is not None
         assert self._node.stdout is not None
-        self._node.stdin.write(json.dumps(question) + "\n")
+        self._node.stdin.write(json.dumps(request) + "\n")
         self._node.stdin.flush()
         return json.loads(self._node.stdout.readline())
 
     def close(self) -> None:
-        """Ends the process."""
         self._node.communicate(timeout=10)
 
 
 @pytest.fixture(scope="module")
 def oracle() -> Iterator[Oracle]:
-    """GitHub's code; skips where node or npm are missing. Later tests look for processes that others left."""
-    made = Oracle()
-    yield made
-    made.close()
+    """GitHub's parsers. Skips the test if node or npm is missing.
+
+    The fixture is module-scoped because later tests check for leaked processes.
+    """
+    instance = Oracle()
+    yield instance
+    instance.close()

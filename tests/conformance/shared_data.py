@@ -1,4 +1,4 @@
-"""Finds the conformance data. It lies beside the checkout, as it is not ours to ship."""
+"""Locates the conformance data. It is third-party data, so it is stored next to the checkout rather than in it."""
 
 import json
 from pathlib import Path
@@ -9,21 +9,21 @@ from coterie_protocols.workflow.model import Json
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 FOLDER = next(
-    (place for above in CHECKOUT.parents if (place := above / "shared" / "conformance").is_dir()),
+    (path for parent in CHECKOUT.parents if (path := parent / "shared" / "conformance").is_dir()),
     CHECKOUT.parent / "shared" / "conformance",
 )
 
 needs_shared_data = pytest.mark.skipif(
-    not FOLDER.is_dir(), reason="the conformance data is not beside the checkout (../shared/conformance)"
+    not FOLDER.is_dir(), reason="the conformance data was not found next to the checkout (../shared/conformance)"
 )
 
 
 def load_json(name: str) -> Json:
-    """The content of one file of the folder."""
+    """Load a JSON file from the conformance directory."""
     content: Json = json.loads((FOLDER / name).read_text(encoding="utf-8"))
     return content
 
 
 def names(pattern: str) -> list[str]:
-    """The files of the folder that match, relative to it; empty where it is absent."""
+    """Return the relative paths of the matching data files, or an empty list if the directory is missing."""
     return sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob(pattern))

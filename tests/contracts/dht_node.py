@@ -1,4 +1,4 @@
-"""A node of the DHT, for tests."""
+"""A minimal DHT node for tests."""
 
 from collections import defaultdict
 from typing import TYPE_CHECKING
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class DhtNode:
-    """Keeps who provides what, with the addresses that they tell, as Kubo has done since 0.30. It knows no others."""
+    """Stores provider records with their announced addresses, like Kubo 0.30 and later. It has no routing table."""
 
     def __init__(self, host: "BasicHost", protocol: str = PROTOCOL) -> None:
         self.asked: list[KadMessage] = []
@@ -30,21 +30,20 @@ class DhtNode:
         speak(host, protocol, self._answer)
 
     def keys(self, kind: KadKind) -> set[bytes]:
-        """The keys for which it got requests of this kind."""
-        return {each.key for each in self.asked if each.kind is kind}
+        """Return the keys of the received requests of this kind."""
+        return {request.key for request in self.asked if request.kind is kind}
 
-    def reply(self, asked: KadMessage) -> KadMessage:
-        """Answers a request."""
-        return KadMessage(asked.kind, asked.key, providers=tuple(self._providers[asked.key].values()))
+    def reply(self, request: KadMessage) -> KadMessage:
+        """Return the response to a request."""
+        return KadMessage(request.kind, request.key, providers=tuple(self._providers[request.key].values()))
 
     async def _answer(self, stream: "INetStream") -> None:
-        """Answers on a stream."""
         reader = MessageReader(stream, MESSAGE_BYTES_MAX, 5.0)
         while data := await reader.frame():
-            asked = decode_kad_untrusted(data)
-            self.asked.append(asked)
-            if asked.kind is KadKind.ADD_PROVIDER:
-                self._providers[asked.key].update({each.peer: each for each in asked.providers})
+            request = decode_kad_untrusted(data)
+            self.asked.append(request)
+            if request.kind is KadKind.ADD_PROVIDER:
+                self._providers[request.key].update({provider.peer: provider for provider in request.providers})
             else:
-                await stream.write(encode_kad(self.reply(asked)))
+                await stream.write(encode_kad(self.reply(request)))
         await stream.close()

@@ -1,4 +1,4 @@
-"""Writes valid events quickly, honest and forked ones, for tests that need a history."""
+"""Builds valid event histories, with or without forks."""
 
 from collections.abc import Sequence
 from random import Random
@@ -10,12 +10,12 @@ from coterie_protocols.identity import PeerId, SigningKey
 
 
 def signing_key(number: int) -> SigningKey:
-    """A key that is the same in every test run."""
+    """Return a deterministic key for author `number`."""
     return SigningKey(number.to_bytes(32, "big"))
 
 
 def found(number: int = 1) -> Event:
-    """The genesis of a coterie by author `number`."""
+    """Return a genesis event signed by author `number`."""
     return write_event(
         signing_key(number),
         coterie=None,
@@ -29,7 +29,10 @@ def found(number: int = 1) -> Event:
 
 
 def follow(number: int, genesis: Event, prev: Event | None, parents: Sequence[Event], reason: str = "") -> Event:
-    """The event of author `number` after `prev` (None: its first); different reasons make different events."""
+    """Return the event of author `number` that follows `prev`, or the author's first event if `prev` is None.
+
+    Pass different values of `reason` to get different events.
+    """
     past = [*parents, *([prev] if prev else [])]
     return write_event(
         signing_key(number),
@@ -44,33 +47,35 @@ def follow(number: int, genesis: Event, prev: Event | None, parents: Sequence[Ev
 
 
 def history(count: int, authors: int = 3, forks: int = 0, seed: int = 0) -> list[Event]:
-    """`count` events by `authors` authors, parents first; `forks` of them follow on an event that is not the last."""
+    """Return `count` events by `authors` authors in topological order.
+
+    Up to `forks` of the events follow an event other than their author's latest.
+    """
     random = Random(seed)
     events = [found(1)]
-    of_author: dict[int, list[Event]] = {1: [events[0]]}
+    events_by_author: dict[int, list[Event]] = {1: [events[0]]}
     forked = set(random.sample(range(authors + 1, count), forks))
     for index in range(1, count):
         number = random.randint(1, authors)
-        mine = of_author.setdefault(number, [])
-        prev = random.choice([None, *mine]) if index in forked and mine and number != 1 else mine[-1] if mine else None
+        log = events_by_author.setdefault(number, [])
+        prev = random.choice([None, *log]) if index in forked and log and number != 1 else log[-1] if log else None
         parents = random.sample(events[-4:], min(2, len(events)))
         event = follow(number, events[0], prev, parents, reason=str(index))
-        mine.append(event)
+        log.append(event)
         events.append(event)
     return events
 
 
 def frontier(events: Sequence[Event]) -> dict[PeerId, Tip]:
-    """The frontier of who holds `events`: per author the longest branch, then the least CID, as the clock has it."""
+    """Return the frontier of `events`. Like the clock, pick each author's longest branch, then the lowest CID."""
     tips: dict[PeerId, Tip] = {}
     for event in events:
         header = event.header
-        known = tips.get(header.author)
-        if known is None or (-header.seq, header.cid) < (-known.seq, known.cid):
+        tip = tips.get(header.author)
+        if tip is None or (-header.seq, header.cid) < (-tip.seq, tip.cid):
             tips[header.author] = Tip(header.seq, header.cid)
     return tips
 
 
 def cids(events: Sequence[Event]) -> list[Cid]:
-    """Returns the CIDs of the events."""
     return [event.cid for event in events]

@@ -1,4 +1,4 @@
-"""A peer that says what it likes, on a real host: for tests of what the adapter bears."""
+"""A misbehaving peer on a real libp2p host, for testing the robustness of the network adapter."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -32,21 +32,23 @@ TIMEOUT_S = 5.0
 
 @dataclass(frozen=True)
 class HostilePeer:
-    """Makes raw connections to a station."""
+    """Opens raw connections to a node under test."""
 
     host: "BasicHost"
     swarm: Swarm
     peer: PeerId
 
-    async def dial(self, station: Libp2pStation) -> SwarmConn:
-        """A new connection to the station, beside those that stand."""
-        address = Multiaddr(station.libp2p.addresses()[0])
+    async def dial(self, node: Libp2pStation) -> SwarmConn:
+        """Open an additional connection to the node."""
+        address = Multiaddr(node.libp2p.addresses()[0])
         with trio.fail_after(TIMEOUT_S):
-            return cast(SwarmConn, await self.swarm.dial_addr(address, ID.from_base58(station.peer)))
+            return cast(SwarmConn, await self.swarm.dial_addr(address, ID.from_base58(node.peer)))
 
-    async def say(self, station: Libp2pStation, protocol: str, data: bytes) -> None:
-        """Sends bytes on a stream of its own (raw, if `protocol` is empty) and waits for the other side to end it."""
-        connections = self.swarm.get_connections(ID.from_base58(station.peer))
+    async def say(self, node: Libp2pStation, protocol: str, data: bytes) -> None:
+        """Send bytes on a new stream and wait for the remote side to close it. An empty `protocol` skips
+        negotiation.
+        """
+        connections = self.swarm.get_connections(ID.from_base58(node.peer))
         stream: INetStream | None = None
         for connection in connections:
             try:
@@ -55,10 +57,10 @@ class HostilePeer:
                 carrier_of(connection.muxed_conn).cut()
             else:
                 break
-        await exhaust(stream or await self.open(await self.dial(station), protocol), data)
+        await exhaust(stream or await self.open(await self.dial(node), protocol), data)
 
     async def open(self, connection: SwarmConn, protocol: str) -> "INetStream":
-        """A stream with the protocol agreed, or with nothing agreed."""
+        """Open a stream and negotiate `protocol`, unless it is empty."""
         if protocol:
             return await open_stream(connection, protocol, TIMEOUT_S)
         with trio.fail_after(TIMEOUT_S):
@@ -66,13 +68,13 @@ class HostilePeer:
 
 
 def speak(host: "BasicHost", protocol: str, handler: Callable[["INetStream"], Awaitable[None]]) -> None:
-    """Has the host speak any protocol, also those for which our own negotiation has no line."""
+    """Register a handler for any protocol, including ones that Coterie's own negotiation does not support."""
     host.multiselect.add_handler(cast(Any, protocol), handler)
-    host.get_network().set_stream_handler(host._swarm_stream_handler)  # the library's
+    host.get_network().set_stream_handler(host._swarm_stream_handler)  # py-libp2p's default handler
 
 
 async def exhaust(stream: "INetStream", data: bytes) -> None:
-    """Writes, says that this is all, and reads to the end; whatever the other side does about it is fine."""
+    """Write `data`, half-close the stream and read until EOF, ignoring all errors."""
     with trio.move_on_after(TIMEOUT_S), suppress(Exception):
         await stream.write(data)
         await cast(NetStream, stream).close_write()
@@ -86,7 +88,6 @@ async def exhaust(stream: "INetStream", data: bytes) -> None:
 async def hostile_peer(
     number: int, settings: NetworkSettings = SETTINGS, listen: Sequence[Multiaddr] = ()
 ) -> AsyncGenerator[HostilePeer]:
-    """A running hostile peer."""
     async with trio.open_nursery() as nursery:
         policy = HostPolicy(
             nursery, lambda _: Trust.MEMBER, HostAdmission(settings), lambda stream, reason: None, Tally()

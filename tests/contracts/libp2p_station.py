@@ -1,4 +1,4 @@
-"""Stations on real hosts, on loopback."""
+"""Network test nodes that run real libp2p hosts on loopback."""
 
 import random
 from collections.abc import AsyncGenerator, Callable, Collection
@@ -18,13 +18,13 @@ SETTINGS: Final = NetworkSettings(coterie=Cid("a coterie of tests"), listen=("/i
 
 
 class Libp2pStation(Station):
-    """A station whose network is the real one."""
+    """A node that uses the real libp2p network."""
 
     libp2p: Libp2pNetwork
 
 
 def key_of(number: int) -> SigningKey:
-    """A key for each station of a test."""
+    """Return a deterministic key for node `number`."""
     return SigningKey(number.to_bytes(32, "big"))
 
 
@@ -37,35 +37,34 @@ async def libp2p_station(
     members: Callable[[], Collection[PeerId]] = tuple,
     awaited: Callable[[], Collection[PeerId]] = tuple,
 ) -> AsyncGenerator[Libp2pStation]:
-    """A running station."""
-    station = Libp2pStation()
+    node = Libp2pStation()
     key, rng = key_of(number), random.Random(number)
     async with open_network(
         key,
         settings,
-        station.deliver,
-        station.serve,
-        station.is_member,
+        node.deliver,
+        node.serve,
+        node.is_member,
         rng,
         members,
         peer_store,
         blocks,
         awaited,
     ) as network:
-        station.network = station.libp2p = network
-        yield station
+        node.network = node.libp2p = network
+        yield node
 
 
-async def connect(*stations: Libp2pStation) -> None:
-    """Each is told of all, and learns that they are there."""
-    for here in stations:
-        for there in stations:
-            here.network.remember(there.peer, there.network.addresses())
-    for here in stations:
-        await until_connected(here, *stations)
+async def connect(*nodes: Libp2pStation) -> None:
+    """Give each node the addresses of all others, and wait until they are all connected."""
+    for node in nodes:
+        for other in nodes:
+            node.network.remember(other.peer, other.network.addresses())
+    for node in nodes:
+        await until_connected(node, *nodes)
 
 
-async def until_connected(here: Libp2pStation, *others: Libp2pStation) -> None:
-    """Waits until `here` was told of the others."""
-    wanted = {there.peer for there in others if there is not here}
-    await here.until(lambda: wanted <= {each.peer for each in here.of(PeerConnected)})
+async def until_connected(node: Libp2pStation, *others: Libp2pStation) -> None:
+    """Wait until `node` has received `PeerConnected` for all `others`."""
+    expected = {other.peer for other in others if other is not node}
+    await node.until(lambda: expected <= {stimulus.peer for stimulus in node.of(PeerConnected)})

@@ -1,6 +1,6 @@
-"""Tests for every `coterie.ports.network.Network`, whatever carries it. A test module supplies the fixture `pair`.
+"""Contract tests for `coterie.ports.network.Network`, independent of the transport.
 
-Two stations, members of one coterie, each told of the other's addresses, connected when a test begins.
+A test module provides the `pair` fixture: two connected members of one coterie that know each other's addresses.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -21,7 +21,7 @@ S = TypeVar("S", bound=Stimulus)
 
 
 class Station:
-    """One peer's side: what was delivered, what it serves, whom it takes for a member."""
+    """One peer in a network test. It records stimuli and requests, serves responses and decides who is a member."""
 
     def __init__(self) -> None:
         self.network: Network
@@ -36,15 +36,14 @@ class Station:
 
     @property
     def peer(self) -> PeerId:
-        """The id of this peer."""
         return self.network.peer_id
 
     def is_member(self, peer: PeerId) -> bool:
-        """Everybody is, but those set aside as strangers; or else those alone who are set aside as members."""
+        """Return whether `peer` is in `members` or, if `members` is None, whether it is absent from `non_members`."""
         return peer not in self.strangers if self.members is None else peer in self.members
 
     async def deliver(self, stimulus: Stimulus) -> None:
-        """Records it, once `open` is set."""
+        """Wait for `delivery_enabled`, then record the stimulus."""
         await self.open.wait()
         self.stimuli.append(stimulus)
         self._arrived.set()
@@ -52,21 +51,21 @@ class Station:
 
     @asynccontextmanager
     async def serve(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        """Answers with what `answers` makes of the request."""
+        """Record the request and respond with the chunks from `responder`."""
         self.requests.append((peer, request))
         async with aclosing(self.answers(request)) as chunks:
             yield chunks
 
     def of(self, kind: type[S]) -> list[S]:
-        """The stimuli of one kind, in the order of their coming."""
+        """Return the stimuli of one type in order of arrival."""
         return [stimulus for stimulus in self.stimuli if isinstance(stimulus, kind)]
 
     def frames(self) -> list[bytes]:
-        """The frames that came."""
+        """Return the payloads of the received frames."""
         return [stimulus.data for stimulus in self.of(FrameReceived)]
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Waits until what was delivered makes `condition` true."""
+        """Wait until `condition` is true, rechecking it after each delivery."""
         with trio.fail_after(DEADLINE_S):
             while not condition():
                 await self._arrived.wait()
@@ -74,75 +73,75 @@ class Station:
 
 @dataclass(frozen=True)
 class Pair:
-    """Two connected stations."""
+    """Two connected nodes."""
 
     left: Station
     right: Station
 
 
 async def refuse(request: bytes) -> AsyncGenerator[bytes]:
-    """The answer to a request that nobody expected."""
+    """Reject every request. This is the default responder."""
     raise BadMessage(f"no such thing as {request!r}")
     yield b""
 
 
 async def eventually(condition: Callable[[], bool]) -> None:
-    """Waits until `condition` is true, for what tells nobody that it changed."""
+    """Poll until `condition` is true. Use this for state that has no change notification."""
     with trio.fail_after(DEADLINE_S):
         while not condition():  # noqa: ASYNC110
             await trio.sleep(0.01)
 
 
 async def fetch_all(network: Network, peer: PeerId, request: bytes) -> bytes:
-    """A whole answer."""
+    """Fetch a complete response."""
     with trio.fail_after(DEADLINE_S):
         async with network.fetch(peer, request) as chunks:
             return b"".join([chunk async for chunk in chunks])
 
 
 class NetworkContract:
-    """The tests; subclass it beside a `pair`."""
+    """Base class for the tests of a network. Subclasses provide the `pair` fixture."""
 
-    async def test_both_learn_of_the_connection_once(self, pair: Pair) -> None:
-        for here, there in ((pair.left, pair.right), (pair.right, pair.left)):
-            assert here.stimuli == [PeerConnected(there.peer)]
-            assert here.network.connected() == {there.peer}
+    async def test_both_peers_are_notified_of_the_connection_once(self, pair: Pair) -> None:
+        for node, other in ((pair.left, pair.right), (pair.right, pair.left)):
+            assert node.stimuli == [PeerConnected(other.peer)]
+            assert node.network.connected() == {other.peer}
 
-    async def test_frames_go_both_ways(self, pair: Pair) -> None:
+    async def test_frames_are_delivered_in_both_directions(self, pair: Pair) -> None:
         assert pair.left.network.post(pair.right.peer, b"to the right")
         assert await pair.right.network.send(pair.left.peer, b"to the left")
         await pair.right.until(lambda: pair.right.frames() == [b"to the right"])
         await pair.left.until(lambda: pair.left.frames() == [b"to the left"])
         assert pair.right.of(FrameReceived)[0].peer == pair.left.peer
 
-    async def test_a_burst_keeps_its_order_and_its_bytes(self, pair: Pair) -> None:
+    async def test_burst_of_frames_preserves_order_and_content(self, pair: Pair) -> None:
         sent = [bytes([n % 256]) * (n * 37 % 70_000) for n in range(400)]
         for frame in sent:
             assert await pair.left.network.send(pair.right.peer, frame)
         await pair.right.until(lambda: len(pair.right.frames()) == len(sent))
         assert pair.right.frames() == sent
 
-    async def test_an_empty_frame_is_a_frame(self, pair: Pair) -> None:
+    async def test_empty_frame_is_delivered(self, pair: Pair) -> None:
         assert pair.left.network.post(pair.right.peer, b"")
         await pair.right.until(lambda: pair.right.frames() == [b""])
 
-    async def test_a_full_queue_says_so_and_what_was_taken_arrives(self, pair: Pair) -> None:
+    async def test_full_queue_rejects_frames_and_accepted_frames_arrive(self, pair: Pair) -> None:
         pair.right.open = trio.Event()
         frame = bytes(64 * 1024)
-        taken = 0
+        accepted = 0
         while pair.left.network.post(pair.right.peer, frame):
-            taken += 1
+            accepted += 1
         pair.right.open.set()
-        await pair.right.until(lambda: len(pair.right.frames()) == taken)
+        await pair.right.until(lambda: len(pair.right.frames()) == accepted)
 
-    async def test_nothing_goes_to_a_peer_that_is_not_connected(self, pair: Pair) -> None:
-        nobody = PeerId("12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN")
-        assert not pair.left.network.post(nobody, b"hello?")
-        assert not await pair.left.network.send(nobody, b"hello?")
+    async def test_sending_to_unconnected_peer_fails(self, pair: Pair) -> None:
+        unknown_peer = PeerId("12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN")
+        assert not pair.left.network.post(unknown_peer, b"hello?")
+        assert not await pair.left.network.send(unknown_peer, b"hello?")
         with pytest.raises(Unreachable):
-            await fetch_all(pair.left.network, nobody, b"hello?")
+            await fetch_all(pair.left.network, unknown_peer, b"hello?")
 
-    async def test_an_announcement_reaches_others_and_not_its_author(self, pair: Pair) -> None:
+    async def test_announcement_reaches_other_peers_but_not_its_author(self, pair: Pair) -> None:
         pair.left.network.broadcast(b"news")
         await pair.right.until(lambda: bool(pair.right.of(GossipReceived)))
         pair.right.network.broadcast(b"more news")
@@ -156,58 +155,58 @@ class NetworkContract:
                 yield bytes([n]) * 1024 * 1024
 
         pair.right.answers = twenty_megabytes
-        got = await fetch_all(pair.left.network, pair.right.peer, b"everything")
-        assert got == b"".join(bytes([n]) * 1024 * 1024 for n in range(20))
+        response = await fetch_all(pair.left.network, pair.right.peer, b"everything")
+        assert response == b"".join(bytes([n]) * 1024 * 1024 for n in range(20))
         assert pair.right.requests == [(pair.left.peer, b"everything")]
 
-    async def test_an_empty_answer_is_an_answer(self, pair: Pair) -> None:
-        async def nothing(_: bytes) -> AsyncGenerator[bytes]:
+    async def test_empty_response_is_valid(self, pair: Pair) -> None:
+        async def respond_empty(_: bytes) -> AsyncGenerator[bytes]:
             return
             yield b""
 
-        pair.right.answers = nothing
+        pair.right.answers = respond_empty
         assert await fetch_all(pair.left.network, pair.right.peer, b"nothing") == b""
 
-    async def test_a_refusal_is_told(self, pair: Pair) -> None:
+    async def test_rejection_reaches_the_client(self, pair: Pair) -> None:
         with pytest.raises(Unreachable, match="no such thing"):
             await fetch_all(pair.left.network, pair.right.peer, b"secrets")
 
-    async def test_a_refusal_in_the_middle_is_no_complete_answer(self, pair: Pair) -> None:
-        async def half(_: bytes) -> AsyncGenerator[bytes]:
+    async def test_rejection_during_response_raises_unreachable(self, pair: Pair) -> None:
+        async def fail_halfway(_: bytes) -> AsyncGenerator[bytes]:
             yield b"half of it"
             raise BadMessage("lost the rest")
 
-        pair.right.answers = half
+        pair.right.answers = fail_halfway
         with trio.fail_after(DEADLINE_S):
             async with pair.left.network.fetch(pair.right.peer, b"all") as chunks:
                 assert await anext(chunks) == b"half of it"
                 with pytest.raises(Unreachable, match="lost the rest"):
                     await anext(chunks)
 
-    async def test_a_stranger_is_served_nothing(self, pair: Pair) -> None:
+    async def test_non_member_is_not_served(self, pair: Pair) -> None:
         pair.right.strangers.add(pair.left.peer)
         with pytest.raises(Unreachable):
             await fetch_all(pair.left.network, pair.right.peer, b"secrets")
         assert pair.right.requests == []
 
-    async def test_a_client_that_leaves_ends_the_serving(self, pair: Pair) -> None:
-        ended = trio.Event()
+    async def test_responder_stops_when_client_stops_reading(self, pair: Pair) -> None:
+        stopped = trio.Event()
 
-        async def endless(_: bytes) -> AsyncGenerator[bytes]:
+        async def respond_forever(_: bytes) -> AsyncGenerator[bytes]:
             try:
                 while True:
                     yield bytes(64 * 1024)
             finally:
-                ended.set()
+                stopped.set()
 
-        pair.right.answers = endless
+        pair.right.answers = respond_forever
         with trio.fail_after(DEADLINE_S):
             async with pair.left.network.fetch(pair.right.peer, b"log") as chunks:
                 async for _ in chunks:
                     break
-            await ended.wait()
+            await stopped.wait()
 
-    async def test_a_dropped_peer_is_gone_for_both(self, pair: Pair) -> None:
+    async def test_dropping_a_peer_disconnects_both_sides(self, pair: Pair) -> None:
         pair.left.network.drop(pair.right.peer, "a test")
         assert not pair.left.network.post(pair.right.peer, b"too late")
         assert pair.right.peer not in pair.left.network.connected()

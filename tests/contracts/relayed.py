@@ -1,4 +1,4 @@
-"""Stations on loopback that nobody can dial, and a relay for them. Loopback counts as the wide world here."""
+"""Helpers for relay tests with undialable nodes on loopback. Loopback is treated as the public internet."""
 
 from dataclasses import replace
 from typing import Final
@@ -12,11 +12,11 @@ from coterie.network.relaying import relaying, reserving
 from coterie_protocols.identity import PeerId
 
 HIDDEN: Final = replace(SETTINGS, announce=("/ip4/127.0.0.1/tcp/9",))
-"""Settings of a station that tells others to knock where nobody answers."""
+"""Settings for a node that announces a port on which nothing listens."""
 
 
 def quicken(patch: pytest.MonkeyPatch) -> None:
-    """Peers outside are asked, relays found and connections replaced at once, and loopback is outside."""
+    """Shorten the delays of reachability checks, relay discovery and connection upgrades; treat loopback as public."""
     patch.setattr(own_reachability, "is_near", _nothing_is_near)
     patch.setattr(own_reachability, "SETTLE_S", 0.05)
     patch.setattr(relaying, "SETTLE_S", 0.5)
@@ -29,28 +29,28 @@ def _nothing_is_near(*_: object) -> bool:
     return False
 
 
-def relays_of(station: Libp2pStation) -> set[PeerId]:
-    """The relays through which others reach it."""
-    relay = station.libp2p.report().relay
+def relays_of(node: Libp2pStation) -> set[PeerId]:
+    """Return the relays through which the node is reachable."""
+    relay = node.libp2p.report().relay
     return {PeerId(peer) for peer in relay.relays} if relay else set()
 
 
-def relayed_to(station: Libp2pStation) -> set[PeerId]:
-    """The peers that it reaches through a relay alone."""
-    relay = station.libp2p.report().relay
+def relayed_to(node: Libp2pStation) -> set[PeerId]:
+    """Return the peers that the node reaches only through a relay."""
+    relay = node.libp2p.report().relay
     return {PeerId(peer) for peer in relay.peers} if relay else set()
 
 
-async def reserve(station: Libp2pStation, *relays: Libp2pStation) -> None:
-    """The station has places at these relays."""
+async def reserve(node: Libp2pStation, *relays: Libp2pStation) -> None:
+    """Connect the node to the relays and wait until it has a reservation on each."""
     for relay in relays:
-        station.network.remember(relay.peer, relay.network.addresses())
-    await until_connected(station, *relays)
-    await eventually(lambda: relays_of(station) == {relay.peer for relay in relays})
+        node.network.remember(relay.peer, relay.network.addresses())
+    await until_connected(node, *relays)
+    await eventually(lambda: relays_of(node) == {relay.peer for relay in relays})
 
 
-async def meet(here: Libp2pStation, there: Libp2pStation) -> None:
-    """`here` is told where `there` can be reached, and both learn of the connection."""
-    here.network.remember(there.peer, there.network.addresses())
-    await until_connected(here, there)
-    await until_connected(there, here)
+async def meet(node: Libp2pStation, other: Libp2pStation) -> None:
+    """Give `node` the addresses of `other`, and wait until both report the connection."""
+    node.network.remember(other.peer, other.network.addresses())
+    await until_connected(node, other)
+    await until_connected(other, node)

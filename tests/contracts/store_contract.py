@@ -1,4 +1,4 @@
-"""Tests for every `Store`. Test modules run each check of `CONTRACT` over their own store."""
+"""Contract tests for `Store`. Test modules run each check in `CONTRACT` against their own implementation."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -18,17 +18,16 @@ FRAME_BYTES: Final = 4096
 
 
 def all_missing(store: Store, have: Frontier, bytes_max: int = FRAME_BYTES) -> list[Event]:
-    """Reads everything that `store` would send to the holder of `have`, frame by frame."""
-    after, got, short = 0, list[Event](), shortened(have)
+    """Return all events that `store` would send to a peer whose frontier is `have`, reading frame by frame."""
+    after, events, short_frontier = 0, list[Event](), shortened(have)
     while True:
-        after, frame = store.missing(short, after, bytes_max)
+        after, frame = store.missing(short_frontier, after, bytes_max)
         if not frame:
-            return got
-        got += [decode_event_untrusted(data, verify=False) for data in frame]
+            return events
+        events += [decode_event_untrusted(data, verify=False) for data in frame]
 
 
 def stored(store: Store) -> list[Event]:
-    """All events of `store`, decoded."""
     return [decode_event_untrusted(data, verify=False) for data in store.replay()]
 
 
@@ -85,14 +84,14 @@ def an_event_without_its_prev_is_our_bug_and_nothing_of_the_batch_stays(store: S
     gap = replace(follow(2, genesis, second, [genesis]).header, seq=9)
     with pytest.raises(ValueError, match="does not follow"):
         store.append([Event(gap, (), b"")])
-    anothers = replace(follow(2, genesis, second, [genesis]).header, author=signing_key(3).peer_id)
+    wrong_author = replace(follow(2, genesis, second, [genesis]).header, author=signing_key(3).peer_id)
     with pytest.raises(ValueError, match="does not follow"):
-        store.append([Event(anothers, (), b"")])
+        store.append([Event(wrong_author, (), b"")])
     assert store.count() == 3
 
 
 def a_branch_may_begin_where_others_forgot(store: Store) -> None:
-    """An author that was restored from an old backup writes such events."""
+    """An author that was restored from an old backup writes such a branch."""
     genesis = found()
     first = follow(2, genesis, None, [genesis])
     second, lost = (follow(2, genesis, first, [genesis], reason) for reason in ("known", "lost"))
@@ -106,20 +105,20 @@ def a_branch_may_begin_where_others_forgot(store: Store) -> None:
 def replay_shows_what_was_there_when_it_began(store: Store) -> None:
     events = history(700)
     store.append(events[:600])
-    seen: list[bytes] = []
+    replayed: list[bytes] = []
     for data in store.replay():
-        if len(seen) % 100 == 0 and len(seen) < 1000:
-            store.append([events[600 + len(seen) // 100]])
-        seen.append(data)
-    assert seen == [event.data for event in events[:600]]
+        if len(replayed) % 100 == 0 and len(replayed) < 1000:
+            store.append([events[600 + len(replayed) // 100]])
+        replayed.append(data)
+    assert replayed == [event.data for event in events[:600]]
     assert store.count() == 606
 
 
 def missing_is_what_the_frontier_does_not_cover(store: Store) -> None:
     events = history(120, authors=5)
     store.append(events)
-    for held in (0, 1, 7, 60, 119, 120):
-        assert cids(all_missing(store, frontier(events[:held]))) == cids(events[held:])
+    for prefix_length in (0, 1, 7, 60, 119, 120):
+        assert cids(all_missing(store, frontier(events[:prefix_length]))) == cids(events[prefix_length:])
 
 
 def missing_keeps_to_the_bytes_but_never_stands_still(store: Store) -> None:
@@ -127,8 +126,8 @@ def missing_keeps_to_the_bytes_but_never_stands_still(store: Store) -> None:
     store.append(events)
     after, frame = store.missing((), 0, 1)
     assert (after, frame) == (1, [events[0].data])
-    two = len(events[1].data) + len(events[2].data)
-    assert store.missing((), after, two) == (3, [events[1].data, events[2].data])
+    two_events_bytes = len(events[1].data) + len(events[2].data)
+    assert store.missing((), after, two_events_bytes) == (3, [events[1].data, events[2].data])
     assert store.missing((), 20, FRAME_BYTES) == (20, [])
 
 
@@ -144,9 +143,9 @@ def missing_goes_on_with_what_was_appended_meanwhile(store: Store) -> None:
 def a_lost_tail_is_sent_back_to_its_author(store: Store) -> None:
     events = history(50, authors=2)
     store.append(events)
-    mine = [event for event in events if event.header.author == signing_key(2).peer_id]
-    have = {**frontier(events), mine[0].header.author: Tip(mine[3].header.seq, mine[3].cid)}
-    assert cids(all_missing(store, have)) == cids(mine[4:])
+    author_log = [event for event in events if event.header.author == signing_key(2).peer_id]
+    have = {**frontier(events), author_log[0].header.author: Tip(author_log[3].header.seq, author_log[3].cid)}
+    assert cids(all_missing(store, have)) == cids(author_log[4:])
 
 
 def who_is_ahead_of_us_gets_nothing_back(store: Store) -> None:
@@ -158,10 +157,10 @@ def who_is_ahead_of_us_gets_nothing_back(store: Store) -> None:
 def a_tip_on_an_unknown_branch_covers_nothing_of_its_author(store: Store) -> None:
     genesis = found()
     first = follow(2, genesis, None, [genesis])
-    ours, theirs = (follow(2, genesis, first, [genesis], reason) for reason in ("ours", "theirs"))
-    store.append([genesis, first, ours])
-    have = frontier([genesis, first, theirs])
-    assert cids(all_missing(store, have)) == cids([first, ours])
+    local, remote = (follow(2, genesis, first, [genesis], reason) for reason in ("ours", "theirs"))
+    store.append([genesis, first, local])
+    have = frontier([genesis, first, remote])
+    assert cids(all_missing(store, have)) == cids([first, local])
 
 
 def of_a_known_fork_all_but_the_named_branch_is_sent(store: Store) -> None:
@@ -182,30 +181,34 @@ def of_a_known_fork_all_but_the_named_branch_is_sent(store: Store) -> None:
 def a_lying_tip_covers_nothing(store: Store) -> None:
     events = history(30, authors=2)
     store.append(events)
-    one, two = signing_key(1).peer_id, signing_key(2).peer_id
+    first_author, second_author = signing_key(1).peer_id, signing_key(2).peer_id
     honest = frontier(events)
-    of_one, of_two = ([event for event in events if event.header.author == author] for author in (one, two))
-    wrong_seq = {**honest, two: Tip(honest[two].seq - 1, honest[two].cid)}
-    assert cids(all_missing(store, wrong_seq)) == cids(of_two)
-    anothers = {**honest, two: Tip(1, of_one[0].cid)}
-    assert cids(all_missing(store, anothers)) == cids(of_two)
-    assert all_missing(store, {**honest, signing_key(9).peer_id: Tip(5, honest[one].cid)}) == []
+    first_log, second_log = (
+        [event for event in events if event.header.author == author] for author in (first_author, second_author)
+    )
+    wrong_seq = {**honest, second_author: Tip(honest[second_author].seq - 1, honest[second_author].cid)}
+    assert cids(all_missing(store, wrong_seq)) == cids(second_log)
+    wrong_author = {**honest, second_author: Tip(1, first_log[0].cid)}
+    assert cids(all_missing(store, wrong_author)) == cids(second_log)
+    assert all_missing(store, {**honest, signing_key(9).peer_id: Tip(5, honest[first_author].cid)}) == []
 
 
 def authors_that_look_alike_hide_nothing_of_each_other(store: Store) -> None:
     events = history(40, authors=2)
-    one, two = (signing_key(number).peer_id for number in (1, 2))
-    of_one = [event for event in events if event.header.author == one]
+    first_author, second_author = (signing_key(number).peer_id for number in (1, 2))
+    first_log = [event for event in events if event.header.author == first_author]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("coterie_protocols.clock.event.AUTHOR_BYTES", 0)  # so that all do
-        store.append(of_one)
-        theirs = {one: Tip(2, of_one[1].cid), two: Tip(100, found(7).cid)}
-        assert cids(all_missing(store, theirs)) == cids(of_one[2:])
+        patch.setattr("coterie_protocols.clock.event.AUTHOR_BYTES", 0)  # makes all author prefixes collide
+        store.append(first_log)
+        remote_frontier = {first_author: Tip(2, first_log[1].cid), second_author: Tip(100, found(7).cid)}
+        assert cids(all_missing(store, remote_frontier)) == cids(first_log[2:])
         store.append(events[:30])
-        held = stored(store)
-        assert cids(all_missing(store, frontier(held))) == []
-        assert cids(all_missing(store, frontier(events[:10]))) == cids([e for e in held if e not in events[:10]])
-        assert cids(all_missing(store, {one: Tip(100, found(7).cid)})) == cids(held)
+        stored_events = stored(store)
+        assert cids(all_missing(store, frontier(stored_events))) == []
+        assert cids(all_missing(store, frontier(events[:10]))) == cids(
+            [e for e in stored_events if e not in events[:10]]
+        )
+        assert cids(all_missing(store, {first_author: Tip(100, found(7).cid)})) == cids(stored_events)
 
 
 def notes_are_replaced(store: Store) -> None:
@@ -218,17 +221,17 @@ def notes_are_replaced(store: Store) -> None:
 def what_is_forgotten_is_gone_but_for_what_lasts_and_the_ends_of_logs(store: Store) -> None:
     events = history(60)
     store.append(events)
-    below = {event.header.author: 12 for event in events}
-    lasting = {event.cid for event in events[::7]}
-    dropped = [event for step in store.forget(below, lambda event: event.cid in lasting) for event in step]
-    left = cids(stored(store))
-    assert dropped
-    assert sorted(left) == sorted({event.cid for event in events} - {event.cid for event in dropped})
-    assert store.count() == len(left)
-    assert all(event.header.seq <= 12 and event.cid not in lasting for event in dropped)
-    assert all(store.header(event.cid) is None and store.event(event.cid) is None for event in dropped)
+    horizon = {event.header.author: 12 for event in events}
+    permanent = {event.cid for event in events[::7]}
+    pruned = [event for step in store.forget(horizon, lambda event: event.cid in permanent) for event in step]
+    remaining = cids(stored(store))
+    assert pruned
+    assert sorted(remaining) == sorted({event.cid for event in events} - {event.cid for event in pruned})
+    assert store.count() == len(remaining)
+    assert all(event.header.seq <= 12 and event.cid not in permanent for event in pruned)
+    assert all(store.header(event.cid) is None and store.event(event.cid) is None for event in pruned)
     assert set(frontier(events).values()) <= set(frontier(stored(store)).values())
-    assert [event for step in store.forget(below, lambda event: event.cid in lasting) for event in step] == []
+    assert [event for step in store.forget(horizon, lambda event: event.cid in permanent) for event in step] == []
     newer = follow(1, events[0], _last_of(events), [events[-1]])
     store.append([newer])
     assert all_missing(store, frontier(events)) == [newer]
@@ -240,13 +243,13 @@ def _seq(event: Event) -> int:
 
 def a_log_goes_on_after_events_that_others_forgot(store: Store) -> None:
     events = history(40, authors=2)
-    kept = [*events[:9], *events[20:]]
-    store.append(kept[:20])
-    store.append(kept[20:])
-    assert cids(stored(store)) == cids(kept)
-    assert all_missing(store, frontier(kept)) == []
+    retained = [*events[:9], *events[20:]]
+    store.append(retained[:20])
+    store.append(retained[20:])
+    assert cids(stored(store)) == cids(retained)
+    assert all_missing(store, frontier(retained)) == []
     assert cids(all_missing(store, frontier(events[:30]))) == cids(events[30:])
-    assert sorted(cids(all_missing(store, {}))) == sorted(cids(kept))
+    assert sorted(cids(all_missing(store, {}))) == sorted(cids(retained))
 
 
 def what_is_stored_aside_shows_nowhere_until_it_takes_the_place_of_all(store: Store) -> None:
@@ -262,27 +265,27 @@ def what_is_stored_aside_shows_nowhere_until_it_takes_the_place_of_all(store: St
     assert (cids(stored(store)), store.count(), store.aside.event(new[0].cid)) == (cids(new), 50, None)
     assert (store.forgotten(), store.noted("key")) == ((new[2], new[4]), "value")
     assert store.event(old[-1].cid) is None
-    assert len(store.missing((), position, 10**6)[1]) == 50, "who was being answered misses nothing"
-    more = follow(1, new[0], _last_of(new), [new[-1]])
-    store.append([more])
-    assert all_missing(store, frontier(new)) == [more]
+    assert len(store.missing((), position, 10**6)[1]) == 50, "a peer in the middle of a sync must receive all events"
+    next_event = follow(1, new[0], _last_of(new), [new[-1]])
+    store.append([next_event])
+    assert all_missing(store, frontier(new)) == [next_event]
 
 
 def it_selects_events_in_the_order_of_insertion(store: Store) -> None:
     events = history(30)
     store.append(events)
-    wanted = [events[20], events[3], history(5, seed=9)[4], events[8]]
-    assert store.select(event.cid for event in wanted) == [events[number].data for number in (3, 8, 20)]
+    requested = [events[20], events[3], history(5, seed=9)[4], events[8]]
+    assert store.select(event.cid for event in requested) == [events[number].data for number in (3, 8, 20)]
 
 
 def it_knows_whether_it_has_an_excerpt_only(store: Store) -> None:
     events = history(20)
-    excerpt = Excerpt({events[3].header.author: 4}, 9, 1_000, bytes(32), (events[19].cid,))
+    snapshot = Excerpt({events[3].header.author: 4}, 9, 1_000, bytes(32), (events[19].cid,))
     store.append(events[:5])
     store.set_aside(events)
     assert store.excerpt() is None
-    store.swap_aside((), excerpt)
-    assert store.excerpt() == excerpt
+    store.swap_aside((), snapshot)
+    assert store.excerpt() == snapshot
     store.set_aside(events)
     store.swap_aside((events[4].cid,))
     assert (store.excerpt(), store.forgotten()) == (None, (events[4],))
@@ -314,8 +317,8 @@ def it_lists_the_hashes_of_a_part_of_a_log(store: Store) -> None:
     store.append(events)
     author = events[0].header.author
     for after, until in ((0, 100), (3, 17), (5, 6), (6, 6), (30, 500)):
-        wanted = {event_digest(event.cid) for event in events if _is_between(event, author, after, until)}
-        assert set(store.digests(author, after, until)) == wanted
+        expected = {event_digest(event.cid) for event in events if _is_between(event, author, after, until)}
+        assert set(store.digests(author, after, until)) == expected
 
 
 def _is_between(event: Event, author: PeerId, after: int, until: int) -> bool:
@@ -323,7 +326,7 @@ def _is_between(event: Event, author: PeerId, after: int, until: int) -> bool:
 
 
 def _last_of(events: Sequence[Event]) -> Event:
-    """The last event of who wrote the first one."""
+    """Return the latest event by the author of the first event."""
     return max((event for event in events if event.header.author == events[0].header.author), key=_seq)
 
 
@@ -331,8 +334,8 @@ def it_knows_what_came_after_a_position(store: Store) -> None:
     events = history(30, authors=2)
     store.append(events)
     position = store.last()[0] - 10
-    least = {event.header.author: event.header.seq for event in reversed(events[-10:])}
-    assert store.since(position) == least
+    lowest_seqs = {event.header.author: event.header.seq for event in reversed(events[-10:])}
+    assert store.since(position) == lowest_seqs
     assert store.since(store.last()[0]) == {}
 
 
@@ -380,24 +383,24 @@ CONTRACT: Final[Sequence[Callable[[Store], None]]] = (
 
 
 def converge(stores: Sequence[Store], random: Random, pulls_max: int) -> int:
-    """Lets the stores pull from each other, one pair at a time, until all hold the same; returns how many pulls.
+    """Sync random pairs of stores until all have the same events, and return the number of pulls.
 
-    Who pulls keeps what arrives before its parents and inserts it when they have come, as a clock does.
+    Like the clock, the receiver buffers an event until its parents have arrived.
     """
     waiting: dict[int, dict[str, Event]] = {index: {} for index in range(len(stores))}
     for pulls in range(pulls_max):
         sets = [set(cids(stored(store))) for store in stores]
-        if all(each == sets[0] for each in sets):
+        if all(cid_set == sets[0] for cid_set in sets):
             return pulls
-        to, source = random.sample(range(len(stores)), 2)
-        for event in all_missing(stores[source], frontier(stored(stores[to]))):
-            waiting[to][event.cid] = event
-        insert_ready(stores[to], waiting[to])
+        target, source = random.sample(range(len(stores)), 2)
+        for event in all_missing(stores[source], frontier(stored(stores[target]))):
+            waiting[target][event.cid] = event
+        insert_ready(stores[target], waiting[target])
     raise AssertionError(f"not converged after {pulls_max} pulls")
 
 
 def insert_ready(store: Store, waiting: dict[str, Event]) -> None:
-    """Appends of `waiting` what has its parents, until nothing more does."""
+    """Append events from `waiting` until none is left whose parents are all stored."""
     while True:
         ready = [event for event in waiting.values() if _lacks_nothing(store, event)]
         if not ready:

@@ -1,4 +1,4 @@
-"""Commands against a control socket with a daemon of lists behind it."""
+"""Fixtures that run commands against a control socket backed by a fake daemon."""
 
 import pytest
 

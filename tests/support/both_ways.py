@@ -1,4 +1,4 @@
-"""Runs a workflow as `coterie workflow run` does, and as a coterie does that spreads its jobs: both must agree."""
+"""Runs a workflow both locally (`coterie workflow run`) and distributed as tasks, so that tests can compare results."""
 
 import os
 import re
@@ -34,7 +34,7 @@ from support.shell_doubles import Home
 FILE = ".github/workflows/main.yml"
 RUN_S_MAX = 120.0
 SAID = "SAID "
-"""The mark of printed lines that are compared."""
+"""The prefix of the output lines that are compared."""
 _SAYING = re.compile(rf"^\S+Z (?:(.+?) \| )?{SAID}(.*)$", re.MULTILINE)
 GIT = {
     "sha": "a" * 40,
@@ -49,7 +49,7 @@ GIT = {
 
 @dataclass(frozen=True)
 class Case:
-    """A workflow, and what its run is given. `files` are the workflows that it calls, by file name."""
+    """A workflow and the parameters of its run. `files` maps the file names of called workflows to their text."""
 
     text: str
     event: str = "push"
@@ -60,24 +60,24 @@ class Case:
 
     @property
     def payload(self) -> Mapping[str, str]:
-        """The payload of its event, so that nobody looks for it in a repository."""
+        """The event payload. It is explicit, so that it is not derived from a repository."""
         return {"ref": GIT["ref"], "after": GIT["sha"]} if self.event == "push" else {}
 
 
 @dataclass(frozen=True)
 class Ending:
-    """The end of a run. `jobs` has the result of each as others see it, `said` the output of the steps."""
+    """The outcome of a run. `jobs` has each job's result as other jobs see it, and `output` has its marked lines."""
 
     status: str
     jobs: Mapping[str, str]
     said: Mapping[str, list[str]]
 
 
-def run_alone(case: Case, folder: Path) -> Ending:
-    """Runs the case as `coterie workflow run` does."""
-    tree, kept = folder / "tree", folder / "run"
+def run_alone(case: Case, directory: Path) -> Ending:
+    """Run the case as `coterie workflow run` does."""
+    tree, run_dir = directory / "tree", directory / "run"
     (tree / FILE).parent.mkdir(parents=True)
-    (kept / LOGS).mkdir(parents=True)
+    (run_dir / LOGS).mkdir(parents=True)
     (tree / FILE).write_text(case.text)
     for name, text in case.files.items():
         (tree / FILE).with_name(name).write_text(text)
@@ -91,32 +91,32 @@ def run_alone(case: Case, folder: Path) -> Ending:
         secrets=tuple(case.secrets),
         isolation="host",
     )
-    run = KeptRun(kept, "1", request)
-    status = perform(prepare(request, GIT, case.secrets, folder, print), run, SilentShow(), 4, print).status
+    run = KeptRun(run_dir, "1", request)
+    status = perform(prepare(request, GIT, case.secrets, directory, print), run, SilentShow(), 4, print).status
     jobs = {job.id: _seen(job) for job in run.jobs.values()}
-    logs = {job.id: (kept / LOGS / job.log).read_text() for job in run.jobs.values() if job.log}
+    logs = {job.id: (run_dir / LOGS / job.log).read_text() for job in run.jobs.values() if job.log}
     return Ending(status, jobs, _said(logs))
 
 
 def _seen(job: KeptJob) -> str:
-    """The clock does not tell of the jobs of a called workflow which of them may fail."""
+    """Apply `continue-on-error`, except to the jobs of a called workflow, for which the clock does not record it."""
     return "success" if job.tolerated and NAME_SEPARATOR not in job.id else job.status
 
 
-def run_spread(case: Case, folder: Path) -> Ending:
-    """Runs the case as a coterie does: every job is a task of its own, and the clock has the results."""
-    return trio.run(_run_spread, case, folder)
+def run_spread(case: Case, directory: Path) -> Ending:
+    """Run the case as a coterie does: each job is a separate task, and the results are recorded in the clock."""
+    return trio.run(_run_spread, case, directory)
 
 
-async def _run_spread(case: Case, folder: Path) -> Ending:
-    blobs, logs = FileBlobs(folder / "blobs", 10**8), FileLogs(folder / "logs", 10**7, unix_ms)
+async def _run_spread(case: Case, directory: Path) -> Ending:
+    blobs, logs = FileBlobs(directory / "blobs", 10**8), FileLogs(directory / "logs", 10**7, unix_ms)
     settings = RunnerSettings("here", passed_environment(os.environ), isolation=IsolationSettings("host"))
-    runner = LocalRunner(folder / "work", blobs, settings, unix_ms, key(1))
+    runner = LocalRunner(directory / "work", blobs, settings, unix_ms, key(1))
     await runner.clean()
-    scheduling = SchedulerSettings(frozenset({"ubuntu-latest"}), 4, settle_s=0, group_settle_s=0)
-    home = Home(scheduler=scheduling, blobs=blobs, logs=logs, runner=runner)
-    values = KeptValues.below(folder, unix_ms)
-    submitter = Submitter(home.replica, blobs, values, ActionSources(), folder / "called")
+    scheduler_settings = SchedulerSettings(frozenset({"ubuntu-latest"}), 4, settle_s=0, group_settle_s=0)
+    harness = Home(scheduler=scheduler_settings, blobs=blobs, logs=logs, runner=runner)
+    secret_store = KeptValues.below(directory, unix_ms)
+    submitter = Submitter(harness.replica, blobs, secret_store, ActionSources(), directory / "called")
     files = {f"./{Path(FILE).parent}/{name}": text for name, text in case.files.items()}
     request = SubmitRequest(
         FILE,
@@ -129,36 +129,36 @@ async def _run_spread(case: Case, folder: Path) -> Ending:
         variables=case.variables,
         files=files,
     )
-    async with home.up():
+    async with harness.up():
         submit = await submitter.submission(request, None)
-        id_ = await home.peer.submit(submit)
-        run = home.replica.state.run(id_)
+        id_ = await harness.peer.submit(submit)
+        run = harness.replica.state.run(id_)
         assert run is not None
         with trio.fail_after(RUN_S_MAX):
-            with home.peer.changes.watch() as changes:
-                while not run.is_over(home.replica.state.authority):
+            with harness.peer.changes.watch() as changes:
+                while not run.is_over(harness.replica.state.authority):
                     await anext(changes)
-        return _ending(home, run, logs, id_)
+        return _ending(harness, run, logs, id_)
 
 
-def _ending(home: Home, run: Run, logs: FileLogs, id_: RunId) -> Ending:
+def _ending(harness: Home, run: Run, logs: FileLogs, id_: RunId) -> Ending:
     jobs: dict[str, str] = {}
-    texts: dict[str, str] = {}
+    log_texts: dict[str, str] = {}
     for task in run.specs:
-        view = run.view(task, home.replica.state.authority)
+        view = run.view(task, harness.replica.state.authority)
         jobs[task] = str(outcome(view))
         done = view.done
         if done is not None:
             jobs.update({report.id: report.status for report in done.op.jobs})
             path = logs.finished(id_, task, done.op.attempt)
-            texts[task] = "" if path is None else path.read_text()
-    return Ending(run.status(home.replica.state.authority), jobs, _said(texts))
+            log_texts[task] = "" if path is None else path.read_text()
+    return Ending(run.status(harness.replica.state.authority), jobs, _said(log_texts))
 
 
 def _said(logs: Mapping[str, str]) -> dict[str, list[str]]:
-    """The marked lines by job. The log of a job that calls a workflow has those of all jobs there."""
-    said: dict[str, list[str]] = {}
+    """Group the marked lines by job. The log of a job that calls a workflow includes the lines of all called jobs."""
+    lines_by_job: dict[str, list[str]] = {}
     for job, text in logs.items():
-        for inner, line in _SAYING.findall(text):
-            said.setdefault(inner or job, []).append(line)
-    return said
+        for called_job, line in _SAYING.findall(text):
+            lines_by_job.setdefault(called_job or job, []).append(line)
+    return lines_by_job

@@ -1,4 +1,4 @@
-// Does in Chromium what tests ask for: one JSON object a line goes in, and one comes out. Arguments: Chromium's path.
+// Runs test scripts in Chromium. Reads requests and writes responses as JSON Lines. Argument: the path of Chromium.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
@@ -10,11 +10,11 @@ const AsyncFunction = (async () => {}).constructor;
 
 const browser = await chromium.launch({
   executablePath: process.argv[2],
-  // Nothing but this machine is there.
+  // Only localhost resolves.
   args: ["--no-sandbox", "--disable-dev-shm-usage", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"],
 });
 
-/** What axe finds wrong, one line each. */
+/** Returns one line per accessibility violation. */
 async function axe(page) {
   await page.evaluate(AXE);
   const { violations } = await page.evaluate(() => axe.run(document, { resultTypes: ["violations"] }));
@@ -24,23 +24,23 @@ async function axe(page) {
 async function visit({ url, path, script, argument, width, height, scheme, timeout }) {
   const context = await browser.newContext({ viewport: { width, height }, colorScheme: scheme, reducedMotion: "reduce" });
   context.setDefaultTimeout(timeout);
-  const complaints = [];
+  const errors = [];
   const listen = (page) => {
-    page.on("pageerror", (error) => complaints.push(String(error)));
-    page.on("console", (message) => message.type() === "error" && complaints.push(`${message.text()} ${message.location().url}`));
+    page.on("pageerror", (error) => errors.push(String(error)));
+    page.on("console", (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`));
   };
   context.on("page", listen);
   try {
     const page = await context.newPage();
     await page.goto(url);
     if (path) {
-      await page.waitForFunction(() => !location.hash); // the token has been traded for a session
+      await page.waitForFunction(() => !location.hash); // the token has been exchanged for a session
       await page.goto(new URL(path, url).href);
     }
-    const told = await new AsyncFunction("page", "axe", "argument", "context", script)(page, axe, argument, context);
-    return { told: told ?? null, complaints };
+    const result = await new AsyncFunction("page", "axe", "argument", "context", script)(page, axe, argument, context);
+    return { result: result ?? null, errors };
   } catch (error) {
-    return { error: String(error.stack ?? error), complaints };
+    return { error: String(error.stack ?? error), errors };
   } finally {
     await context.close();
   }

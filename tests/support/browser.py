@@ -1,4 +1,4 @@
-"""A real browser for tests: Chromium, driven by playwright-core, with axe to find what keeps people out."""
+"""A real browser for tests: Chromium driven by playwright-core, with axe for accessibility checks."""
 
 import atexit
 import json
@@ -16,7 +16,7 @@ WAIT_S = 30.0
 
 
 class Browser:
-    """A Chromium for all tests of a process; each visit begins without cookies or anything else kept."""
+    """A Chromium instance shared by all tests of a process. Each visit starts without cookies or other stored state."""
 
     def __init__(self, chromium: str, packages: Path) -> None:
         self._driver = subprocess.Popen(
@@ -36,25 +36,25 @@ class Browser:
         scheme: Literal["light", "dark"] = "light",
         complaints: tuple[str, ...] = (),
     ) -> Any:
-        """Opens an address, then the `path` there, and runs `script`, the body of an async function; gives its result.
+        """Open `url`, navigate to `path`, run `script` (the body of an async function) and return its result.
 
-        The script has playwright's `page` and `context`, the `argument`, and `axe(page)`, which gives a list of
-        findings. The test fails where the page complains of anything that contains none of `complaints`.
+        The script can use Playwright's `page` and `context`, `argument`, and `axe(page)`, which returns a list of
+        violations. The test fails if the page reports an error that contains none of the strings in `allowed_errors`.
         """
-        wanted = {"url": url, "path": path, "script": script, "argument": argument, "width": width, "height": height}
+        request = {"url": url, "path": path, "script": script, "argument": argument, "width": width, "height": height}
         assert self._driver.stdin is not None
         assert self._driver.stdout is not None
-        self._driver.stdin.write(json.dumps({**wanted, "scheme": scheme, "timeout": WAIT_S * 1000}) + "\n")
+        self._driver.stdin.write(json.dumps({**request, "scheme": scheme, "timeout": WAIT_S * 1000}) + "\n")
         self._driver.stdin.flush()
-        answer = json.loads(self._driver.stdout.readline() or '{"error": "the browser is gone", "complaints": []}')
-        assert "error" not in answer, "\n".join([answer["error"], *answer["complaints"]])
-        heard = [each for each in answer["complaints"] if not any(known in each for known in complaints)]
-        assert not heard, "\n".join(heard)
-        return answer["told"]
+        response = json.loads(self._driver.stdout.readline() or '{"error": "the browser exited", "errors": []}')
+        assert "error" not in response, "\n".join([response["error"], *response["errors"]])
+        unexpected = [error for error in response["errors"] if not any(allowed in error for allowed in complaints)]
+        assert not unexpected, "\n".join(unexpected)
+        return response["result"]
 
 
 @cache
 def browser() -> Browser:
-    """Starts the browser on first use."""
+    """Return the shared browser, starting it on first use."""
     chromium = require_tool("chromium", "chromium-browser", "google-chrome")
     return Browser(chromium, node_packages(*PACKAGES))

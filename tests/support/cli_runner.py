@@ -1,4 +1,4 @@
-"""Runs a command in this process, as a shell would see it."""
+"""Runs a CLI command in the test process and captures its output and exit code."""
 
 import json
 from collections.abc import Callable, Generator
@@ -22,7 +22,7 @@ class Result:
     err: str
 
     def json(self) -> dict[str, Any]:
-        """The one document on stdout."""
+        """Parse stdout as a single JSON document."""
         document: dict[str, Any] = json.loads(self.out)
         return document
 
@@ -36,20 +36,20 @@ Cli = Callable[..., Result]
 
 
 def run_command(capsys: pytest.CaptureFixture[str], *arguments: str) -> Result:
-    """Runs `coterie` with these arguments."""
+    """Run `coterie` with these arguments."""
     capsys.readouterr()
     with pytest.raises(SystemExit) as exit_:
         main(arguments)
-    written = capsys.readouterr()
-    return Result(int(exit_.value.code or 0), written.out, written.err)
+    captured = capsys.readouterr()
+    return Result(int(exit_.value.code or 0), captured.out, captured.err)
 
 
 @contextmanager
 def cli_for(
-    served: AbstractContextManager[Path], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    server: AbstractContextManager[Path], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    """Commands that speak to the control socket that `served` gives."""
-    with served as path:
+    """Yield a function that runs commands against the control socket that `server` yields."""
+    with server as path:
         monkeypatch.setenv("COTERIE_SOCKET", str(path))
-        monkeypatch.setenv("XDG_STATE_HOME", str(path.parent / "state"))  # the tester's own runs are not listed
+        monkeypatch.setenv("XDG_STATE_HOME", str(path.parent / "state"))  # hides the developer's own runs
         yield partial(run_command, capsys)

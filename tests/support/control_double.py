@@ -1,4 +1,4 @@
-"""A daemon that is made of lists, for tests of the control socket and of what speaks to it."""
+"""An in-memory fake daemon for testing the control socket and its clients."""
 
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
@@ -57,22 +57,20 @@ T1 = "2026-11-21T12:00:03.250Z"
 
 
 def job(name: str, status: str = "success", **changes: object) -> JobView:
-    """A job of a double's run."""
-    began = None if status in ("waiting", "queued") else T0
-    ended = None if began is None or status == "running" else T1
-    view = JobView(name, name, "success", PEER, 1, began, ended, (), ("ubuntu-latest",), None, "", None, {})
+    started_at = None if status in ("waiting", "queued") else T0
+    ended_at = None if started_at is None or status == "running" else T1
+    view = JobView(name, name, "success", PEER, 1, started_at, ended_at, (), ("ubuntu-latest",), None, "", None, {})
     return replace(view, **{"status": status, **changes})
 
 
 def run(run_id: str = RUN, status: str = "success", jobs: tuple[JobView, ...] = ()) -> RunView:
-    """A double's run."""
-    ended = None if status in ("queued", "running") else T1
-    view = RunView(run_id, "success", "ci.yml", "push", PEER, 3.0, "job", T0, ended, jobs or (job("build"),))
+    ended_at = None if status in ("queued", "running") else T1
+    view = RunView(run_id, "success", "ci.yml", "push", PEER, 3.0, "job", T0, ended_at, jobs or (job("build"),))
     return replace(view, status=status)
 
 
 class ValuesDouble:
-    """Secrets or variables in a dict, by environment and name."""
+    """An in-memory store of secrets or variables, keyed by environment and name."""
 
     def __init__(self, shown: bool) -> None:
         self.held: dict[tuple[str, str], str] = {}
@@ -82,7 +80,7 @@ class ValuesDouble:
         return tuple(self._view(*key) for key in sorted(self.held))
 
     def set(self, name: str, environment: str, value: str, repository: str = "") -> ValueView:
-        assert not repository, "tests of that ask a ValueStore"
+        assert not repository, "use a real ValueStore to test repository scopes"
         self.held[environment, name.upper()] = value
         return self._view(environment, name.upper())
 
@@ -95,7 +93,7 @@ class ValuesDouble:
 
 
 class EnvironmentsDouble:
-    """The rules of environments in a dict, by repository and name."""
+    """An in-memory store of environment rules, keyed by repository and name."""
 
     def __init__(self) -> None:
         self.held: dict[tuple[str, str], EnvironmentView] = {}
@@ -113,7 +111,7 @@ class EnvironmentsDouble:
 
 
 class DaemonDouble:
-    """Answers from what the test put in; `tell` makes a change known to those who listen."""
+    """A daemon that responds with the state that the test has set. `notify` publishes a change to listeners."""
 
     def __init__(self) -> None:
         self.held = {RUN: run()}
@@ -170,9 +168,9 @@ class DaemonDouble:
         )
 
     def members(self) -> tuple[MemberView, ...]:
-        own = MemberView(PEER, "alpha", ("admin", "submit", "work"), ("linux",), 2, 1, "self", False, None, ())
-        seen = replace(own, state="alive", connected=True, seen_s=1.5, ahead_s=0.2)
-        return own, replace(seen, peer=OTHER, name="beta", roles=("work",))
+        local = MemberView(PEER, "alpha", ("admin", "submit", "work"), ("linux",), 2, 1, "self", False, None, ())
+        remote = replace(local, state="alive", connected=True, seen_s=1.5, ahead_s=0.2)
+        return local, replace(remote, peer=OTHER, name="beta", roles=("work",))
 
     def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
         return (SharedInvitationView(1, (PEER, OTHER)),)
@@ -187,12 +185,12 @@ class DaemonDouble:
         return tuple(reversed(self.held.values()))[:limit]
 
     def run(self, prefix: str) -> RunView:
-        found = [view for run_id, view in self.held.items() if run_id.startswith(prefix)]
-        if not found:
+        matches = [view for run_id, view in self.held.items() if run_id.startswith(prefix)]
+        if not matches:
             raise NotFound(f"no run begins with {prefix!r}", "list them with `coterie workflow list`")
-        if len(found) > 1:
-            raise NotFound(f"{prefix!r} may be any of " + ", ".join(view.run for view in found), "give more letters")
-        return found[0]
+        if len(matches) > 1:
+            raise NotFound(f"{prefix!r} may be any of " + ", ".join(view.run for view in matches), "give more letters")
+        return matches[0]
 
     async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         await trio.lowlevel.checkpoint()
@@ -223,9 +221,9 @@ class DaemonDouble:
         await trio.lowlevel.checkpoint()
         view = self.run(prefix)
         self.repeated.append((view.run, request))
-        again = replace(run(RUN_2), rerun_of=view.run, run_attempt=2)
-        self.held[RUN_2] = again
-        return again
+        new_run = replace(run(RUN_2), rerun_of=view.run, run_attempt=2)
+        self.held[RUN_2] = new_run
+        return new_run
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
         await trio.lowlevel.checkpoint()
@@ -265,11 +263,11 @@ class DaemonDouble:
         return self.news.watch()
 
     def tell(self, change: str | None) -> None:
-        """Makes a change known; called by the test's thread."""
+        """Publish a change from the test's thread."""
         self._call(lambda: self.news.tell(change))
 
     def put(self, view: RunView) -> None:
-        """Changes a run and makes it known."""
+        """Store a run and notify listeners."""
         self.held[view.run] = view
         self.tell(view.run)
 
@@ -279,15 +277,15 @@ class DaemonDouble:
         return len(self.news.watchers)
 
     def grow_log(self, name: str, text: bytes, ended: bool = False) -> None:
-        """Adds to a log and wakes who follows it."""
+        """Append to a log and wake the clients that follow it."""
 
-        def grow() -> None:
+        def append() -> None:
             self.texts[name] = self.texts.get(name, b"") + text
             self.log_ended = ended
             self.log_grows.set()
             self.log_grows = trio.Event()
 
-        self._call(grow)
+        self._call(append)
 
     def _call(self, change: Callable[[], None]) -> None:
         assert self.token is not None
@@ -309,14 +307,14 @@ class DaemonDouble:
     async def _read(self, name: str, offset: int, follow: bool) -> AsyncIterator[bytes]:
         self._fail_now(0)
         while True:
-            grows, ended = self.log_grows, self.log_ended
+            appended, finished = self.log_grows, self.log_ended
             if text := self.texts[name][offset:]:
                 offset += len(text)
                 yield text
                 self._fail_now(1)
-            if not follow or ended:
+            if not follow or finished:
                 return
-            await grows.wait()
+            await appended.wait()
 
     def _fail_now(self, chunks_sent: int) -> None:
         if self.logs_fail_after == chunks_sent:
@@ -328,7 +326,7 @@ class DaemonDouble:
 
 
 class DiskDouble:
-    """A disk with one log on it, of which it lets go."""
+    """A fake disk service with one log that can be evicted."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[int, bool]] = []
@@ -347,21 +345,20 @@ class DiskDouble:
 
 
 class NetworkDouble:
-    """Tells what it is given to tell; at first that it is reached by its own address."""
+    """Returns a report that the test can replace. The default report describes a directly reachable peer."""
 
     def __init__(self) -> None:
-        here = OwnAddress("/ip4/192.0.2.7/tcp/7411", "listened")
+        address = OwnAddress("/ip4/192.0.2.7/tcp/7411", "listened")
         connections = ConnectionsReport((OTHER,), 0)
-        self.told = NetworkReport((here,), connections, None, None, None, None, None, None)
+        self.told = NetworkReport((address,), connections, None, None, None, None, None, None)
 
     def report(self) -> NetworkReport:
-        """The report that the test put here."""
         return self.told
 
 
 @contextmanager
 def served(
-    double: DaemonDouble,
+    daemon: DaemonDouble,
     directory: Path,
     triggers: TriggerDouble | None = None,
     source_bytes_max: int = 1 << 20,
@@ -376,7 +373,7 @@ def served(
     notifying: NotifyDouble | None = None,
     disk: DiskDouble | None = None,
 ) -> Generator[Path]:
-    """The double behind a real control socket, served by a thread of its own; gives the socket's path."""
+    """Serve the fake daemon on a real control socket in a separate thread, and yield the socket's path."""
     path = directory / "control.sock"
     with control_socket(path) as listener:
         ready = threading.Event()
@@ -384,13 +381,13 @@ def served(
 
         async def main() -> None:
             with trio.move_on_after(SERVED_S_MAX) as cancel:
-                double.token = trio.lowlevel.current_trio_token()
+                daemon.token = trio.lowlevel.current_trio_token()
                 scopes.append(cancel)
                 ready.set()
                 incoming = directory / "incoming"
                 await serve(
                     listener,
-                    double,
+                    daemon,
                     Services(
                         triggers=None if triggers is None else Triggers(triggers, triggers, triggers),
                         searching=searching,
@@ -400,7 +397,7 @@ def served(
                         tasks=tasks,
                         membership=membership,
                         page=page,
-                        overview=OverviewDouble(double),
+                        overview=OverviewDouble(daemon),
                         notifying=notifying,
                         disk=disk,
                     ),
@@ -416,8 +413,8 @@ def served(
         try:
             yield path
         finally:
-            assert double.token is not None
-            double.token.run_sync_soon(scopes[0].cancel)
+            assert daemon.token is not None
+            daemon.token.run_sync_soon(scopes[0].cancel)
             thread.join(10)
             assert not thread.is_alive()
 

@@ -1,4 +1,4 @@
-"""Helpers for tests of the engine's processes: a spawner for a test, calls of steps, waits for processes."""
+"""Helpers for testing the engine's processes: a spawner, a step executor harness and process waits."""
 
 import os
 import time
@@ -27,18 +27,18 @@ backends = pytest.mark.parametrize("backend", ["trio", "asyncio"])
 
 
 def run(backend: str, main: Callable[[], Awaitable[None]], seconds: float = 30.0) -> None:
-    """Runs a test on a backend, and not for ever."""
+    """Run a test on an anyio backend with a timeout."""
 
-    async def limited() -> None:
+    async def run_with_timeout() -> None:
         with anyio.fail_after(seconds):
             await main()
 
-    anyio.run(limited, backend=backend)
+    anyio.run(run_with_timeout, backend=backend)
 
 
 @asynccontextmanager
 async def open_spawner(settings: EngineSettings = SETTINGS) -> AsyncGenerator[Spawner]:
-    """A spawner; with the context everything ends that it started."""
+    """Yield a spawner. All processes that it started are terminated on exit."""
     async with anyio.create_task_group() as tasks:
         spawner = Spawner(settings)
         await tasks.start(spawner.run)
@@ -46,13 +46,12 @@ async def open_spawner(settings: EngineSettings = SETTINGS) -> AsyncGenerator[Sp
         tasks.cancel_scope.cancel()
 
 
-def sh(script: str, folder: Path, **env: str) -> SpawnedCommand:
-    """A command that runs a script."""
-    return SpawnedCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, folder)
+def sh(script: str, directory: Path, **env: str) -> SpawnedCommand:
+    return SpawnedCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, directory)
 
 
 class Output:
-    """Takes what a command writes."""
+    """Collects the stdout and stderr of a command."""
 
     def __init__(self) -> None:
         self.data = {1: b"", 2: b""}
@@ -60,24 +59,24 @@ class Output:
 
     def take(self, stream: int, data: bytes) -> None:
         self.data[stream] += data
-        for wanted, event in self._waiting.items():
-            if wanted in self.data[1]:
+        for expected, event in self._waiting.items():
+            if expected in self.data[1]:
                 event.set()
 
     @property
     def lines(self) -> list[str]:
         return self.data[1].decode().splitlines()
 
-    async def holds(self, wanted: str) -> None:
-        """Returns once stdout holds `wanted`."""
-        if wanted.encode() not in self.data[1]:
-            event = self._waiting.setdefault(wanted.encode(), anyio.Event())
+    async def holds(self, expected: str) -> None:
+        """Wait until stdout contains `expected`."""
+        if expected.encode() not in self.data[1]:
+            event = self._waiting.setdefault(expected.encode(), anyio.Event())
             with anyio.fail_after(WAIT_S_MAX):
                 await event.wait()
 
 
 def alive(pid: int) -> bool:
-    """Does a process live?"""
+    """Return whether the process exists and is not a zombie."""
     try:
         return psutil.Process(pid).status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
     except psutil.NoSuchProcess:
@@ -85,25 +84,25 @@ def alive(pid: int) -> bool:
 
 
 def gone(pid: int) -> None:
-    """Returns once a process is dead: not ours, so there is nothing to wait on but time."""
-    end = time.monotonic() + WAIT_S_MAX
+    """Poll until the process has exited. It is not a child of this process, so `wait` cannot be used."""
+    deadline = time.monotonic() + WAIT_S_MAX
     while alive(pid):
-        assert time.monotonic() < end, f"{pid} still lives"
+        assert time.monotonic() < deadline, f"process {pid} is still running"
         time.sleep(0.01)
 
 
 def number_in(path: Path) -> int:
-    """The number that a process writes into a file, once it is there."""
-    end = time.monotonic() + WAIT_S_MAX
+    """Wait until a process has written a number to the file, and return the number."""
+    deadline = time.monotonic() + WAIT_S_MAX
     while not path.exists() or not path.read_text().endswith("\n"):
-        assert time.monotonic() < end, f"nothing in {path}"
+        assert time.monotonic() < deadline, f"nothing was written to {path}"
         time.sleep(0.01)
     return int(path.read_text())
 
 
 @dataclass
 class FixedRun:
-    """An execution (RunReader) whose steps have all returned."""
+    """A `RunReader` with fixed step results."""
 
     results: dict[str, Json] = field(default_factory=dict[str, Json])
 
@@ -126,9 +125,9 @@ class FixedRun:
         return {"steps": [*self.results]}
 
 
-def context(results: Mapping[str, Json] | None = None, **changed: Any) -> ExecutionContext:
-    """The context of the first attempt of the step `one`."""
-    plain = ExecutionContext(
+def context(results: Mapping[str, Json] | None = None, **overrides: Any) -> ExecutionContext:
+    """Return the context for the first attempt of step `one`."""
+    default = ExecutionContext(
         workflow_id="flow",
         execution_id="run-1",
         submitter="me",
@@ -140,11 +139,11 @@ def context(results: Mapping[str, Json] | None = None, **changed: Any) -> Execut
         variables={"level": 3},
         run=FixedRun(dict(results or {})),
     )
-    return replace(plain, **changed)
+    return replace(default, **overrides)
 
 
 class LocalServices:
-    """The part of `Services` that steps need which start processes and call functions."""
+    """The subset of `Services` that steps need to start processes and call functions."""
 
     def __init__(self, resources: Resources, functions: Mapping[str, Callable[..., Any]]) -> None:
         self._resources = resources
@@ -163,7 +162,7 @@ class LocalServices:
 
 
 class Bench:
-    """Calls an executor."""
+    """Calls a step executor and records its log lines and progress reports."""
 
     def __init__(self, executor: StepExecutor[Any]) -> None:
         self.executor = executor
@@ -175,18 +174,18 @@ class Bench:
         config: Mapping[str, Json],
         results: Mapping[str, Json] | None = None,
         step: StepSpec | None = None,
-        **changed: Any,
+        **overrides: Any,
     ) -> Any:
-        """The result of a step of that configuration."""
-        here = context(results, **changed)
-        CONTEXT.set(here)
+        """Execute a step with this configuration and return its result."""
+        execution_context = context(results, **overrides)
+        CONTEXT.set(execution_context)
         call = StepCall(
             step=step or StepSpec("one", "any"),
             config=self.executor.config_model.model_validate(config),
             results=dict(results or {}),
-            context=here,
-            attempt=here.attempt,
-            idempotency_key=here.idempotency_key,
+            context=execution_context,
+            attempt=execution_context.attempt,
+            idempotency_key=execution_context.idempotency_key,
             log=self.lines.append,
             progress=self.beats.append,
         )
@@ -199,7 +198,7 @@ async def open_bench(
     settings: EngineSettings = SETTINGS,
     functions: Mapping[str, Callable[..., Any]] | None = None,
 ) -> AsyncGenerator[Bench]:
-    """An executor with what it shares, all closed with the context."""
+    """Yield a harness for the executor. Its shared resources are closed on exit."""
     async with anyio.create_task_group() as tasks:
         services = LocalServices(Resources(tasks, settings), functions or {})
         yield Bench(executor(cast("Services", services)))

@@ -1,4 +1,4 @@
-"""A control socket that is made of tables: executions, their steps, logs and events, and runs of the coterie."""
+"""A fake control socket that serves canned executions, steps, logs, events and runs."""
 
 import json
 import sys
@@ -35,7 +35,7 @@ FORM = {
 
 
 def execution(status: str = "completed", id_: str = EX, **changes: Any) -> Document:
-    """coterie.execution/1."""
+    """Return a `coterie.execution/1` document."""
     document: Document = {
         "schema": "coterie.execution/1",
         "id": id_,
@@ -62,18 +62,17 @@ def execution(status: str = "completed", id_: str = EX, **changes: Any) -> Docum
 
 
 def step(id_: str, position: int, state: str = "completed", **changes: Any) -> Document:
-    """One of an execution's steps."""
-    begun = state not in ("pending", "ready", "skipped")
+    has_started = state not in ("pending", "ready", "skipped")
     document: Document = {
         "id": id_,
         "position": position,
         "name": "",
         "type": "process",
         "state": state,
-        "attempt": int(begun),
+        "attempt": int(has_started),
         "ready_at": T0,
-        "started_at": T0 if begun else None,
-        "ended_at": T1 if begun and state != "running" else None,
+        "started_at": T0 if has_started else None,
+        "ended_at": T1 if has_started and state != "running" else None,
         "due_at": None,
         "reason": "",
         "needs": [],
@@ -82,7 +81,6 @@ def step(id_: str, position: int, state: str = "completed", **changes: Any) -> D
 
 
 def job(id_: str, status: str = "success", **changes: Any) -> Document:
-    """One job of a run of the coterie."""
     document: Document = {
         "id": id_,
         "job": id_,
@@ -102,7 +100,7 @@ def job(id_: str, status: str = "success", **changes: Any) -> Document:
 
 
 def run(jobs: list[Document], status: str = "running") -> Document:
-    """coterie.run/1."""
+    """Return a `coterie.run/1` document."""
     return {
         "schema": "coterie.run/1",
         "run": RUN,
@@ -119,7 +117,6 @@ def run(jobs: list[Document], status: str = "running") -> Document:
 
 
 def member(name: str, peer: str, **changes: Any) -> Document:
-    """One member of the coterie."""
     document: Document = {
         "peer": peer,
         "name": name,
@@ -136,7 +133,7 @@ def member(name: str, peer: str, **changes: Any) -> Document:
 
 
 class ExecutionDouble:
-    """The answers of the control socket about executions; `asked` lists the requests: (method, target, body)."""
+    """The state behind the fake control socket. `requests` records each request as (method, target, body)."""
 
     def __init__(self) -> None:
         self.executions: dict[str, Document] = {EX: execution()}
@@ -157,15 +154,17 @@ class ExecutionDouble:
 
     @property
     def commands(self) -> list[tuple[str, Any]]:
-        """The commands, without the questions."""
+        """The target and body of each POST request."""
         return [(target, body) for method, target, body in self.asked if method == "POST"]
 
     def find(self, name: str) -> Document | None:
-        """An execution as the daemon finds it."""
+        """Look up an execution by `@` reference, ID prefix or workflow name, as the daemon does."""
         if name.startswith("@"):
             return next(reversed(self.executions.values()), None)
-        by_id = [held for id_, held in self.executions.items() if id_.startswith(name) and len(name) >= 4]
-        return next(iter([*by_id, *(held for held in self.executions.values() if held["workflow"] == name)]), None)
+        by_id = [document for id_, document in self.executions.items() if id_.startswith(name) and len(name) >= 4]
+        return next(
+            iter([*by_id, *(document for document in self.executions.values() if document["workflow"] == name)]), None
+        )
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -173,13 +172,12 @@ class _Handler(BaseHTTPRequestHandler):
     double: ExecutionDouble
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Says nothing."""
+        """Suppress request logging."""
 
     def address_string(self) -> str:
         return "client"
 
     def do_GET(self) -> None:
-        """Answers questions."""
         target, query = self._target()
         self.double.asked.append(("GET", self.path, None))
         match target:
@@ -192,45 +190,54 @@ class _Handler(BaseHTTPRequestHandler):
             case ["v1", "workflows"]:
                 self._json({"schema": "coterie.runs/1", "runs": self.double.runs})
             case ["v1", "workflows", name]:
-                found = [each for each in self.double.runs if each["run"].startswith(name)]
-                self._json(found[0]) if found else self._problem(404, f"no run begins with '{name}'", 5, "not-found")
+                matches = [candidate for candidate in self.double.runs if candidate["run"].startswith(name)]
+                self._json(matches[0]) if matches else self._problem(
+                    404, f"no run begins with '{name}'", 5, "not-found"
+                )
             case ["v1", "workflows", _, "steps"]:
                 self._json({"schema": "coterie.run-steps/1", "jobs": []})
             case ["v1", "executions"]:
                 newest = list(reversed(self.double.executions.values()))[: int(query["limit"])]
                 self._json({"schema": "coterie.executions/1", "executions": newest})
-            case ["v1", "executions", name, *rest]:
-                held = self.double.find(name)
-                if held is None:
+            case ["v1", "executions", name, *subpath]:
+                document = self.double.find(name)
+                if document is None:
                     self._problem(404, f"there is no execution {name!r}", 5, "not-found")
                 else:
-                    self._view(held, rest, query)
+                    self._view(document, subpath, query)
             case _:
                 self._problem(404, "no such path", 2, "bad-request")
 
-    def _view(self, held: Document, rest: list[str], query: dict[str, str]) -> None:
-        double = self.double
-        summary = {"execution": held["id"], "status": held["status"]}
-        match rest:
+    def _view(self, document: Document, subpath: list[str], query: dict[str, str]) -> None:
+        fake = self.double
+        summary = {"execution": document["id"], "status": document["status"]}
+        match subpath:
             case []:
-                self._json(held)
+                self._json(document)
             case ["steps"]:
-                start, size = int(query["start"]), min(int(query["limit"]), double.page)
-                following = start + size if start + size < len(double.steps) else None
-                page = double.steps[start : start + size]
-                self._json({"schema": "coterie.execution-steps/1", "steps": page, "next": following})
-            case ["steps", name, "result"] if name in double.results:
-                result = {"step": name, "result": double.results[name]}
-                self._json({"schema": "coterie.step-result/1", "execution": held["id"], **result})
-            case ["logs", name] if name in double.logs:
-                self._body(double.logs[name][int(query["offset"]) :], "text/plain")
+                start, size = int(query["start"]), min(int(query["limit"]), fake.page)
+                next_start = start + size if start + size < len(fake.steps) else None
+                page = fake.steps[start : start + size]
+                self._json({"schema": "coterie.execution-steps/1", "steps": page, "next": next_start})
+            case ["steps", name, "result"] if name in fake.results:
+                result = {"step": name, "result": fake.results[name]}
+                self._json({"schema": "coterie.step-result/1", "execution": document["id"], **result})
+            case ["logs", name] if name in fake.logs:
+                self._body(fake.logs[name][int(query["offset"]) :], "text/plain")
             case ["explain"]:
-                steps = [each for each in double.explained if query.get("step") in (None, each["step"])]
+                steps = [
+                    explanation for explanation in fake.explained if query.get("step") in (None, explanation["step"])
+                ]
                 self._json(
-                    {"schema": "coterie.execution-explanation/1", **summary, "reason": held["reason"], "steps": steps}
+                    {
+                        "schema": "coterie.execution-explanation/1",
+                        **summary,
+                        "reason": document["reason"],
+                        "steps": steps,
+                    }
                 )
             case ["metrics"]:
-                self._json(double.metrics)
+                self._json(fake.metrics)
             case ["timeline"] if query["format"] != "json":
                 self._body(f"<{query['format']}>".encode(), "text/plain")
             case ["timeline"]:
@@ -238,12 +245,11 @@ class _Handler(BaseHTTPRequestHandler):
                     {"schema": "coterie.execution-timeline/1", **summary, "now_at": T1, "bars": [], "next": None}
                 )
             case ["events"]:
-                self._stream(held)
+                self._stream(document)
             case _:
                 self._problem(404, f"nothing at {self.path}", 5, "not-found")
 
     def do_POST(self) -> None:
-        """Takes commands."""
         target, _ = self._target()
         raw = self.rfile.read(int(self.headers["Content-Length"]))
         if target == ["v1", "sources"]:
@@ -271,10 +277,10 @@ class _Handler(BaseHTTPRequestHandler):
             case _:
                 self._problem(404, "no such path", 2, "bad-request")
 
-    def _stream(self, held: Document) -> None:
+    def _stream(self, execution_document: Document) -> None:
         self._head(200, "text/event-stream", {"Transfer-Encoding": "chunked"})
         events = self.double.events
-        for event, document in [("execution", held)] if events is None else events:
+        for event, document in [("execution", execution_document)] if events is None else events:
             self._chunk(f"event: {event}\ndata: {json.dumps(document)}\n\n".encode())
         self.double.hangs.wait(10)
         if self.double.breaks_off:
@@ -313,22 +319,22 @@ class _Server(ThreadingMixIn, UnixStreamServer):
     block_on_close = False
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A client may leave in the middle of an answer."""
+        """Ignore clients that disconnect during a response."""
         if not isinstance(sys.exc_info()[1], ConnectionError):
             super().handle_error(request, client_address)
 
 
 @contextmanager
-def executions_served(double: ExecutionDouble, directory: Path) -> Generator[Path]:
-    """The double behind a Unix socket; gives its path."""
+def executions_served(fake: ExecutionDouble, directory: Path) -> Generator[Path]:
+    """Serve the fake on a Unix socket and yield the socket's path."""
     path = directory / "control.sock"
-    handler: Callable[..., _Handler] = type("Handler", (_Handler,), {"double": double})
+    handler: Callable[..., _Handler] = type("Handler", (_Handler,), {"fake": fake})
     with _Server(str(path), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
             yield path
         finally:
-            double.hangs.set()
+            fake.hangs.set()
             server.shutdown()
             thread.join(10)

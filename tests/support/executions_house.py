@@ -1,4 +1,4 @@
-"""Executions behind a real control socket, for tests of what the daemon does with the engine."""
+"""Runs real executions behind a real control socket, for testing how the daemon uses the engine."""
 
 import threading
 from collections.abc import Callable, Generator
@@ -30,53 +30,50 @@ BLOB_BYTES_MAX = 100_000_000
 
 
 def step(id_: str, *needs: str, type: str = "process", **fields: Any) -> dict[str, Any]:
-    """A step; without a config it computes `true`."""
+    """Return a step definition. By default, the step evaluates the expression `true`."""
     config = fields.pop("config", {"expression": "true"} if type == "process" else {})
-    made = {"id": id_, "type": type, "config": config, **fields}
-    return {**made, "needs": list(needs)} if needs else made
+    definition = {"id": id_, "type": type, "config": config, **fields}
+    return {**definition, "needs": list(needs)} if needs else definition
 
 
 def shell(id_: str, run: str, *needs: str, **fields: Any) -> dict[str, Any]:
-    """A shell step."""
     return step(id_, *needs, type="shell", config={"run": run}, **fields)
 
 
-def document(*steps: dict[str, Any], id: str = "flow", **head: Any) -> dict[str, Any]:
-    """A workflow of these steps."""
-    return {"schema": "coterie.workflow/1", "id": id, "steps": list(steps), **head}
+def document(*steps: dict[str, Any], id: str = "flow", **header: Any) -> dict[str, Any]:
+    return {"schema": "coterie.workflow/1", "id": id, "steps": list(steps), **header}
 
 
 def executions_in(directory: Path, *observers: Observer, **changes: Any) -> Executions:
-    """The executions of a daemon whose data lies in `directory`."""
+    """Create the executions service of a daemon whose data directory is `directory`."""
     settings = replace(ExecutionsSettings(directory, env=ENV, grace_s=0.5), **changes)
     return Executions(settings, FileBlobs(directory / "blobs", BLOB_BYTES_MAX), observers)
 
 
-async def until(executions: Executions, id_: str, holds: Callable[[ExecutionView], bool]) -> ExecutionView:
-    """The execution, once it is as it should be."""
+async def until(executions: Executions, id_: str, predicate: Callable[[ExecutionView], bool]) -> ExecutionView:
+    """Wait until the execution satisfies `predicate`, and return its view."""
     with trio.fail_after(ENDED_S_MAX):
         async with executions.following.watch(id_) as watch:
-            while not holds(view := watch.present()):
+            while not predicate(view := watch.present()):
                 await watch.changed()
     return view
 
 
 async def ended(executions: Executions, id_: str) -> ExecutionView:
-    """The execution, once it is over."""
     return await until(executions, id_, lambda view: view.status in ("completed", "failed", "cancelled"))
 
 
-async def done(executions: Executions, *steps: dict[str, Any], **head: Any) -> ExecutionView:
-    """A workflow of these steps, executed to its end."""
-    begun = await executions.submit(ExecutionSubmission(document(*steps, **head)))
-    return await ended(executions, begun.id)
+async def done(executions: Executions, *steps: dict[str, Any], **header: Any) -> ExecutionView:
+    """Submit a workflow with these steps and return the finished execution."""
+    submitted = await executions.submit(ExecutionSubmission(document(*steps, **header)))
+    return await ended(executions, submitted.id)
 
 
 @contextmanager
 def served_executions(
-    directory: Path, double: DaemonDouble | None = None, page: Dashboard | None = None, **changes: Any
+    directory: Path, fake_daemon: DaemonDouble | None = None, dashboard: Dashboard | None = None, **changes: Any
 ) -> Generator[Path]:
-    """The path of a control socket that serves executions, in a thread with a loop of its own; with a `page` too."""
+    """Serve executions, and optionally a dashboard, in a separate thread. Yield the path of the control socket."""
     ready, failure = threading.Event(), list[BaseException]()
     path, stop = directory / "s", list[Callable[[], object]]()
 
@@ -86,15 +83,15 @@ def served_executions(
             async with executions.opened(), trio.open_nursery() as nursery:
                 token = trio.lowlevel.current_trio_token()
                 stop.append(lambda: token.run_sync_soon(nursery.cancel_scope.cancel))
-                daemon = double or DaemonDouble()
+                daemon = fake_daemon or DaemonDouble()
                 daemon.token = token
-                nursery.start_soon(_serve, listener, daemon, directory, executions, page)
+                nursery.start_soon(_serve, listener, daemon, directory, executions, dashboard)
                 ready.set()
 
     def run() -> None:
         try:
             trio.run(main)
-        except BaseException as error:  # noqa: BLE001 - told to the test below
+        except BaseException as error:  # noqa: BLE001 - re-raised in the test's thread
             failure.append(error)
         finally:
             ready.set()
@@ -113,18 +110,18 @@ def served_executions(
 
 
 async def _serve(
-    listener: Any, double: DaemonDouble, directory: Path, executions: Executions, page: Dashboard | None
+    listener: Any, fake_daemon: DaemonDouble, directory: Path, executions: Executions, dashboard: Dashboard | None
 ) -> None:
     triggers = TriggerDouble()
     await serve(
         listener,
-        double,
+        fake_daemon,
         Services(
             executions=executions,
             triggers=Triggers(triggers, triggers, triggers),
-            overview=OverviewDouble(double),
+            overview=OverviewDouble(fake_daemon),
             reporting=NetworkDouble(),
-            page=page,
+            page=dashboard,
         ),
         incoming_dir=directory / "incoming",
         source_bytes_max=BLOB_BYTES_MAX,

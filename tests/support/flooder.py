@@ -1,7 +1,7 @@
-"""A stranger that floods a peer with all it has, until it is killed: `python tests/support/flooder.py ADDRESS PEER`.
+"""A non-member that floods a peer under test until it is killed: `python tests/support/flooder.py ADDRESS PEER`.
 
-It writes muxer frames by itself, hundreds in one encrypted record, so that its work costs it far less than the library
-would, and it is somebody else each time it connects.
+It writes yamux frames directly, hundreds per encrypted record, which is much cheaper than going through the library. It
+uses a new identity for each connection.
 """
 
 import os
@@ -52,17 +52,17 @@ Flood = Callable[[Writer, random.Random], Awaitable[None]]
 
 
 def muxer_frame(stream: int, data: bytes, kind: int = DATA, flags: int = SYN) -> bytes:
-    """One frame of yamux; with SYN it opens the stream."""
+    """Encode a yamux frame. The SYN flag opens the stream."""
     return struct.pack("!BBHII", 0, kind, flags, stream, len(data)) + data
 
 
 def negotiation(protocol: str) -> bytes:
-    """Asks for a protocol, without waiting for the answers."""
+    """Encode a multistream-select proposal that does not wait for responses."""
     return encode_varint_prefixed(b"/multistream/1.0.0\n") + encode_varint_prefixed(f"{protocol}\n".encode())
 
 
 def bad_message(rng: random.Random) -> bytes:
-    """A publication whose signature is none."""
+    """Encode a pubsub message with an invalid signature."""
     publication = rpc_pb2.Message(
         from_id=rng.randbytes(34), seqno=rng.randbytes(8), data=rng.randbytes(100), topicIDs=["x"], signature=b"s" * 64
     )
@@ -70,7 +70,7 @@ def bad_message(rng: random.Random) -> bytes:
 
 
 async def streams(write: Writer, rng: random.Random) -> None:
-    """Two thousand streams at once, each with garbage for a protocol; then again."""
+    """Repeatedly open 2,000 streams at once and send garbage on each."""
     while True:
         protocols = cycle(PROTOCOLS)
         for first in range(1, 2 * STREAMS, 200):
@@ -83,7 +83,7 @@ async def streams(write: Writer, rng: random.Random) -> None:
 
 
 async def messages(write: Writer, rng: random.Random) -> None:
-    """A thousand bad announcements a second."""
+    """Send 1,000 invalid announcements per second."""
     await write(muxer_frame(1, negotiation("/meshsub/1.1.0")))
     while True:
         await write(b"".join(muxer_frame(1, bad_message(rng), flags=0) for _ in range(MESSAGES_PER_S // 20)))
@@ -91,13 +91,13 @@ async def messages(write: Writer, rng: random.Random) -> None:
 
 
 async def pings(write: Writer, rng: random.Random) -> None:
-    """Twelve bytes each, all to be answered."""
+    """Send 12-byte yamux pings, each of which requires a response."""
     while True:
         await write(muxer_frame(0, b"", PING) * 1000)
 
 
 async def in_connections(peer: str, address: Multiaddr, flood: Flood) -> None:
-    """Floods one connection after the other, as somebody else each time."""
+    """Flood one connection after another, each with a new identity."""
     while True:
         number = int.from_bytes(os.urandom(16), "big")
         async with hostile_peer(number) as hostile:
@@ -117,7 +117,7 @@ async def _cancel_when(event: trio.Event, scope: trio.CancelScope) -> None:
 
 
 async def handshakes(peer: str, address: Multiaddr) -> None:
-    """Connections that are dropped once they stand."""
+    """Open connections and drop each one right after the handshake."""
     async with hostile_peer(int.from_bytes(os.urandom(16), "big")) as hostile:
         while True:
             with suppress(Exception), trio.move_on_after(DIAL_TIMEOUT_S):
@@ -126,7 +126,7 @@ async def handshakes(peer: str, address: Multiaddr) -> None:
 
 
 async def sockets(address: Multiaddr) -> None:
-    """Connections that are dropped at once, or after some garbage."""
+    """Open TCP connections, send some garbage and drop them."""
     _, host, _, port = parts_of(str(address))
     for garbage in _garbage():
         with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(DIAL_TIMEOUT_S):
@@ -140,7 +140,7 @@ def _garbage() -> Iterator[bytes]:
 
 
 async def flood(peer: str, address: Multiaddr) -> None:
-    """Sends everything at once, for ever."""
+    """Run all floods concurrently until cancelled."""
     async with trio.open_nursery() as nursery:
         for kind in (streams, messages, pings):
             nursery.start_soon(in_connections, peer, address, kind)

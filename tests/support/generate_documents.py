@@ -54,7 +54,7 @@ class DocumentWriter:
         self._views: dict[str, type] = {}
 
     def translate(self, hint: Any) -> str:
-        """Returns the type that a value of type `hint` has after a round trip through JSON."""
+        """Return the type that a value of type `hint` has after a round trip through JSON."""
         origin, arguments = get_origin(hint), get_args(hint)
         if isinstance(hint, type) and dataclasses.is_dataclass(hint):
             return self._define(hint)
@@ -65,8 +65,8 @@ class DocumentWriter:
         if origin is Literal:
             return f"Literal{json.dumps(arguments)}"
         if origin in (Union, UnionType):
-            if all(get_origin(each) is Literal for each in arguments):
-                return f"Literal{json.dumps([value for each in arguments for value in get_args(each)])}"
+            if all(get_origin(argument) is Literal for argument in arguments):
+                return f"Literal{json.dumps([value for argument in arguments for value in get_args(argument)])}"
             members = list(dict.fromkeys(map(self.translate, arguments)))
             return "Any" if any("Any" in member for member in members) else " | ".join(members)
         if origin in (Mapping, dict):
@@ -94,7 +94,7 @@ class DocumentWriter:
 
 
 def generate() -> str:
-    """Returns the source of the documents module."""
+    """Return the source of the documents module."""
     writer = DocumentWriter()
     for module, views in RESPONSES.items():
         for view in views.split():

@@ -1,4 +1,4 @@
-"""A git repository that a test writes to, by the git command."""
+"""A git repository that tests modify through the git command."""
 
 import os
 import subprocess
@@ -18,21 +18,21 @@ ENVIRON = {
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """A work tree with a repository of its own."""
+    """A git repository with a work tree."""
 
     folder: Path
 
     @classmethod
-    def new(cls, folder: Path) -> "Work":
-        """An empty one, whose branch is `main`."""
-        folder.mkdir(parents=True)
-        work = cls(folder)
-        work.git("init", "--quiet", "--initial-branch=main")
-        return work
+    def new(cls, directory: Path) -> "Work":
+        """Create an empty repository on branch `main`."""
+        directory.mkdir(parents=True)
+        tree = cls(directory)
+        tree.git("init", "--quiet", "--initial-branch=main")
+        return tree
 
     def git(self, *arguments: str) -> str:
-        """Runs git here."""
-        done = subprocess.run(
+        """Run git in the work tree and return its stdout."""
+        process = subprocess.run(
             ["git", *arguments],
             cwd=self.folder,
             env={**os.environ, **ENVIRON},
@@ -41,17 +41,17 @@ class Work:
             check=True,
             timeout=30,
         )
-        return done.stdout.strip()
+        return process.stdout.strip()
 
     def write(self, files: Mapping[str, str]) -> None:
-        """Files that nobody has committed."""
+        """Write files without committing them."""
         for name, text in files.items():
             path = self.folder / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text)
 
     def commit(self, files: Mapping[str, str], message: str = "change") -> str:
-        """A commit that changes these files; its id."""
+        """Write and commit these files, and return the commit ID."""
         self.write(files)
         self.git("add", "--", *files)
         self.git("commit", "--quiet", "--allow-empty", "--message", message)

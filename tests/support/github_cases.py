@@ -1,7 +1,7 @@
-"""Small jobs, and what GitHub makes of them: each step's result, what it prints and points out, the job's outputs.
+"""Small jobs and their expected behavior on GitHub: step results, printed lines, annotations and job outputs.
 
 Sources: actions/runner, src/Runner.Worker and src/Test/L0/Worker; docs.github.com, "Workflow syntax", "Contexts",
-"Workflow commands", "Metadata syntax". The comments name the class whose behaviour it is.
+"Workflow commands", "Metadata syntax". The comments name the runner class that defines the behavior.
 """
 
 from dataclasses import dataclass
@@ -10,11 +10,11 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A job of these `steps`, written as YAML at the left margin; `job` has more keys of it.
+    """A job and its expected results. `steps` is unindented YAML, and `job` has additional keys for the job.
 
-    `results` has a letter for each step as it ended (Success, Failure, sKipped, Cancelled), two where outcome and
-    conclusion differ. `said` are its lines that begin with `> `; `told` are its annotations, as `level message`, and a
-    message that ends with `…` goes on. `outputs` are the job's, as text.
+    `results` has one letter per step (Success, Failure, sKipped, Cancelled), or two if outcome and conclusion differ.
+    `printed` lists the output lines that start with `> `. `annotations` lists the annotations as `level message`; a
+    message that ends with `…` is a prefix. `outputs` has the job's outputs as JSON.
     """
 
     steps: str
@@ -66,7 +66,7 @@ BAD_JSON: Final = "error Error parsing JSON when evaluating fromJson"
 SET_OUTPUT: Final = "warning The `set-output` command is deprecated and will be disabled soon. Please upgrade…"
 
 CASES: Final = {
-    # StepsRunner: what is wrong before a step begins is nothing that continue-on-error lets pass.
+    # StepsRunner: continue-on-error does not apply to errors that occur before a step starts.
     "bad-condition": Case(
         """
 - {id: a, run: "echo '> ran'", if: "fromJSON('{')", continue-on-error: true}
@@ -319,7 +319,7 @@ CASES: Final = {
         "S S",
         ("flag", "2 true inputs-are-text", "flag", "true", "4 true inputs-are-text"),
     ),
-    # BackgroundStepCoordinator: what had failed before it was stopped fails the job, once its steps are over.
+    # BackgroundStepCoordinator: a step that failed before it was cancelled fails the job after the last step.
     "failed-before-it-was-stopped": Case(
         """
 - {id: a, run: "touch a; exit 1", background: true}

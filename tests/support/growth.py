@@ -1,4 +1,4 @@
-"""Does work grow with what it is done on, or with its square? Two sizes are compared, so that no clock judges."""
+"""Checks that work grows linearly by comparing two input sizes, so that tests need no absolute time limits."""
 
 import sys
 import time
@@ -7,12 +7,12 @@ from types import FrameType
 from typing import Any
 
 Work = Callable[[int], Callable[[], object]]
-"""Prepares the work with a number of items."""
+"""Takes a number of items, and returns the function to measure."""
 TIMES = 10
 
 
 def lines_run(call: Callable[[], object]) -> int:
-    """Counts the lines of Python that are run, each round of a comprehension by itself."""
+    """Count the executed lines of Python. Each iteration of a comprehension counts as a line."""
     count = 0
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
@@ -20,30 +20,30 @@ def lines_run(call: Callable[[], object]) -> int:
         count += event == "line"
         return trace
 
-    before = sys.gettrace()
+    previous_trace = sys.gettrace()
     sys.settrace(trace)
     try:
         call()
     finally:
-        sys.settrace(before)
+        sys.settrace(previous_trace)
     return count
 
 
-def runs_linearly(work: Work, few: int = 200) -> bool:
-    """Are about ten times as many lines run for ten times as many items?"""
-    return lines_run(work(few * TIMES)) <= 1.5 * TIMES * lines_run(work(few)) + 100
+def runs_linearly(work: Work, base_size: int = 200) -> bool:
+    """Return whether ten times as many items execute about ten times as many lines."""
+    return lines_run(work(base_size * TIMES)) <= 1.5 * TIMES * lines_run(work(base_size)) + 100
 
 
-def copies_linearly(work: Work, few: int) -> bool:
-    """Does the time within calls of C grow linearly? It is the processor's; its square would be a hundred times."""
-    return _processor_s(work, few * TIMES) <= 4 * TIMES * _processor_s(work, few)
+def copies_linearly(work: Work, base_size: int) -> bool:
+    """Return whether CPU time, which includes C calls, grows linearly. Quadratic growth would be a factor of 100."""
+    return _processor_s(work, base_size * TIMES) <= 4 * TIMES * _processor_s(work, base_size)
 
 
 def _processor_s(work: Work, count: int) -> float:
-    def once() -> float:
+    def measure_once() -> float:
         call = work(count)
-        began = time.thread_time()
+        started = time.thread_time()
         call()
-        return time.thread_time() - began
+        return time.thread_time() - started
 
-    return min(once() for _ in range(3))
+    return min(measure_once() for _ in range(3))

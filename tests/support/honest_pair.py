@@ -1,6 +1,7 @@
-"""Two members that never stop to sync, in one process: `python tests/support/honest_pair.py`.
+"""Two members that sync continuously in one process: `python tests/support/honest_pair.py`.
 
-With `idle` they only stand by. Prints the address and the id of one of them, then a line for each exchange.
+Prints the address and peer ID of one member, then one line per exchange. With the argument `idle`, the members connect
+but exchange nothing.
 """
 
 import sys
@@ -21,28 +22,28 @@ from coterie.app.log import configure_log
 from coterie.network.settings import NetworkSettings
 
 ANSWER: Final = bytes(256 * 1024)
-"""A few hundred events' worth."""
+"""About the size of a few hundred events."""
 
 
 @dataclass(frozen=True)
 class HonestPair:
-    """Two members, to whom everybody else is a stranger."""
+    """Two members that treat all other peers as non-members."""
 
     left: Libp2pStation
     right: Libp2pStation
 
     async def exchange(self) -> None:
-        """Each asks the other, and gets an answer."""
-        for here, there in ((self.left, self.right), (self.right, self.left)):
-            assert await here.network.send(there.peer, b"what do you have?")
-            await there.until(lambda there=there: bool(there.frames()))
-            there.stimuli.clear()
-            assert await fetch_all(here.network, there.peer, b"all") == ANSWER
+        """Send a frame and fetch a response in each direction."""
+        for sender, receiver in ((self.left, self.right), (self.right, self.left)):
+            assert await sender.network.send(receiver.peer, b"what do you have?")
+            await receiver.until(lambda receiver=receiver: bool(receiver.frames()))
+            receiver.stimuli.clear()
+            assert await fetch_all(sender.network, receiver.peer, b"all") == ANSWER
 
 
 @asynccontextmanager
 async def honest_pair(settings: NetworkSettings = SETTINGS) -> AsyncGenerator[HonestPair]:
-    """Connects both."""
+    """Start and connect both members."""
     async with libp2p_station(1, settings) as left, libp2p_station(2, settings) as right:
         left.members = right.members = frozenset((left.peer, right.peer))
         left.answers = right.answers = _answer
@@ -55,7 +56,7 @@ async def _answer(_: bytes) -> AsyncGenerator[bytes]:
 
 
 async def stand_by(idle: bool) -> None:
-    """Stays up until the process is killed."""
+    """Run the pair until the process is killed."""
     async with honest_pair() as pair:
         print(pair.left.network.addresses()[0], pair.left.peer, flush=True)
         if idle:

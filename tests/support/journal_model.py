@@ -1,4 +1,4 @@
-"""A journal as plain dictionaries, random workloads, and the question whether a real journal holds the same."""
+"""An in-memory model of the journal, random workloads, and checks that a real journal matches the model."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -16,20 +16,19 @@ NOW_MS = 1_790_000_000_000
 
 
 def open_fast(path: Path) -> SqliteJournal:
-    """A journal that nobody means to cut from power."""
     return SqliteJournal(path, durability="none", result_inline_bytes_max=INLINE_BYTES_MAX)
 
 
-def accepted(number: int, workflow: str = "build", **other: Any) -> ExecutionRecord:
-    """An execution with the id ex-<number in 8 digits>."""
+def accepted(number: int, workflow: str = "build", **overrides: Any) -> ExecutionRecord:
+    """Return an execution record whose ID is `ex-` followed by `number` in 8 digits."""
     record = ExecutionRecord(f"ex-{number:08d}", workflow, workflow.title(), b"{}", "hash", NOW_MS + number)
-    return replace(record, **other)
+    return replace(record, **overrides)
 
 
-def completed(position: int, result: bytes | None = b"null", **other: Any) -> StepRow:
-    """A step that waited for 10 ms and ran for 20."""
+def completed(position: int, result: bytes | None = b"null", **overrides: Any) -> StepRow:
+    """Return the row of a step that waited for 10 ms and ran for 20 ms."""
     row = StepRow(position, "completed", 1, 0, NOW_MS, NOW_MS + 10, NOW_MS + 30, result=result)
-    return replace(row, **other)
+    return replace(row, **overrides)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +54,14 @@ Call = Create | Commit
 
 @dataclass(slots=True)
 class Kept:
-    """The record, the rows and the notes of an execution."""
+    """The record, rows and notes of an execution."""
 
     record: ExecutionRecord
     rows: dict[int, StepRow] = field(default_factory=dict[int, StepRow])
     notes: list[KeptNote] = field(default_factory=list[KeptNote])
 
     def put(self, row: StepRow) -> None:
-        """Writes a row over what was there; a completed one that comes without its result keeps it."""
+        """Overwrite a row. If a completed attempt is written again without a result, retain the old result."""
         old = self.rows.get(row.position)
         repeated = old is not None and (old.state, old.attempt) == (row.state, row.attempt) == (
             "completed",
@@ -74,40 +73,39 @@ class Kept:
 
 
 class Model:
-    """The contents that a journal must have."""
+    """The expected contents of a journal."""
 
     def __init__(self) -> None:
         self.executions: dict[str, Kept] = {}
 
     def apply(self, call: Call) -> None:
-        """Does what the journal does."""
+        """Apply a call to the model."""
         match call:
             case Create(record, rows):
                 self.executions[record.id] = Kept(record, {row.position: row for row in rows})
             case Commit(execution, rows, notes, change):
-                kept = self.executions[execution]
+                stored = self.executions[execution]
                 for row in rows:
-                    kept.put(row)
-                kept.notes += notes
+                    stored.put(row)
+                stored.notes += notes
                 if change is not None:
-                    kept.record = _changed(kept.record, change)
+                    stored.record = _changed(stored.record, change)
 
     def drop(self, id_: str) -> None:
-        """The execution was pruned."""
+        """Remove a pruned execution."""
         del self.executions[id_]
 
     def assert_kept_in(self, journal: SqliteJournal) -> None:
-        """Does the journal hold exactly this?"""
+        """Assert that the journal has exactly the contents of the model."""
         listed = [record.id for record in journal.executions(10_000)]
         assert listed == list(reversed(self.executions))
-        open_ = [kept.record for kept in self.executions.values() if kept.record.state not in RUN_ENDED]
-        assert journal.unfinished() == open_
-        for kept in self.executions.values():
-            assert_whole(journal, kept)
+        unfinished = [stored.record for stored in self.executions.values() if stored.record.state not in RUN_ENDED]
+        assert journal.unfinished() == unfinished
+        for stored in self.executions.values():
+            assert_whole(journal, stored)
 
 
 def perform(journal: SqliteJournal, call: Call) -> None:
-    """Makes the call."""
     match call:
         case Create(record, rows):
             journal.create(record, rows)
@@ -115,70 +113,76 @@ def perform(journal: SqliteJournal, call: Call) -> None:
             journal.commit(execution, rows, notes, change)
 
 
-def assert_whole(journal: SqliteJournal, kept: Kept) -> None:
-    """Is the execution in the journal just as it was written?"""
-    id_ = kept.record.id
-    assert journal.execution(id_) == kept.record
-    found = list(journal.rows(id_))
-    expected = [kept.rows[position] for position in sorted(kept.rows)]
-    assert [replace(row, result_blob=None) for row in found] == [replace(row, result=None) for row in expected]
-    for row, wanted in zip(found, expected, strict=True):
-        assert (row.result_blob is not None) == (wanted.result is not None and len(wanted.result) > INLINE_BYTES_MAX)
-        assert journal.result(id_, row.position) == wanted.result
+def assert_whole(journal: SqliteJournal, stored: Kept) -> None:
+    """Assert that the journal returns the execution exactly as it was written."""
+    id_ = stored.record.id
+    assert journal.execution(id_) == stored.record
+    actual = list(journal.rows(id_))
+    expected = [stored.rows[position] for position in sorted(stored.rows)]
+    assert [replace(row, result_blob=None) for row in actual] == [replace(row, result=None) for row in expected]
+    for row, expected_row in zip(actual, expected, strict=True):
+        assert (row.result_blob is not None) == (
+            expected_row.result is not None and len(expected_row.result) > INLINE_BYTES_MAX
+        )
+        assert journal.result(id_, row.position) == expected_row.result
     notes = journal.notes(id_)
-    assert [note for _, note in notes] == kept.notes
+    assert [note for _, note in notes] == stored.notes
     assert [sequence for sequence, _ in notes] == list(range(1, len(notes) + 1))
 
 
 def workload(seed: int, calls: int) -> list[Call]:
-    """Random calls of engines' kind: the same for the same seed."""
-    random, model, made = Random(seed), Model(), list[Call]()
-    for turn in range(calls):
-        going = [kept for kept in model.executions.values() if kept.record.state not in RUN_ENDED]
-        call = _commit(random, random.choice(going), turn) if going and random.random() < 0.9 else _create(random, turn)
+    """Return a deterministic random sequence of calls like those that an engine makes."""
+    random, model, generated = Random(seed), Model(), list[Call]()
+    for index in range(calls):
+        unfinished = [stored for stored in model.executions.values() if stored.record.state not in RUN_ENDED]
+        call = (
+            _commit(random, random.choice(unfinished), index)
+            if unfinished and random.random() < 0.9
+            else _create(random, index)
+        )
         model.apply(call)
-        made.append(call)
-    return made
+        generated.append(call)
+    return generated
 
 
-def _create(random: Random, turn: int) -> Create:
+def _create(random: Random, index: int) -> Create:
     name = random.choice(["build", "test", "déploiement"])
     document = f'{{"id":"{name}"}}'.encode()
     record = ExecutionRecord(
-        id=f"ex-{turn:06d}{random.randrange(36**4):06x}",
+        id=f"ex-{index:06d}{random.randrange(36**4):06x}",
         workflow=name,
         name=name.title(),
         document=document,
         plan_hash=f"hash of {name}",
-        created_ms=NOW_MS + turn,
-        inputs=random.choice([{}, {"n": turn, "list": [1, None, "ü\ud800"]}, {"large": "x" * 5_000}]),
+        created_ms=NOW_MS + index,
+        inputs=random.choice([{}, {"n": index, "list": [1, None, "ü\ud800"]}, {"large": "x" * 5_000}]),
         submitter=random.choice(["", "ann"]),
         priority=random.choice([1.0, 3.0, 3.5]),
-        key=random.choice([None, f"key-{turn}"]),
+        key=random.choice([None, f"key-{index}"]),
         origin=random.choice([None, "ex-before"]),
         source=random.choice([None, "bafy"]),
         code=random.choice([{}, {"fetch": "0123"}]),
     )
-    taken = random.choice([0, 0, 3])
-    return Create(record, tuple(_row(random, position, "completed", turn) for position in range(taken)))
+    reused_steps = random.choice([0, 0, 3])
+    return Create(record, tuple(_row(random, position, "completed", index) for position in range(reused_steps)))
 
 
-def _commit(random: Random, kept: Kept, turn: int) -> Commit:
+def _commit(random: Random, stored: Kept, index: int) -> Commit:
     positions = random.sample(range(STEPS_MAX), random.choice([0, 1, 1, 2, 2, 5]))
     states: Sequence[StepState] = ("pending", "ready", "running", "completed", "completed", "failed", "skipped")
-    rows = tuple(_row(random, position, random.choice(states), turn) for position in positions)
-    again = tuple(
+    rows = tuple(_row(random, position, random.choice(states), index) for position in positions)
+    compensated_rows = tuple(
         replace(row, result=None, compensation="done")
-        for row in kept.rows.values()
+        for row in stored.rows.values()
         if row.state == "completed" and row.position not in positions and random.random() < 0.1
     )
-    notes = tuple(_note(random, turn) for _ in range(random.choice([0, 0, 0, 1, 3])))
-    change = random.choice([None, None, _change(random, turn)])
-    return Commit(kept.record.id, rows + again, notes, change)
+    notes = tuple(_note(random, index) for _ in range(random.choice([0, 0, 0, 1, 3])))
+    change = random.choice([None, None, _change(random, index)])
+    return Commit(stored.record.id, rows + compensated_rows, notes, change)
 
 
-def _row(random: Random, position: int, state: StepState, turn: int) -> StepRow:
-    at_ms = NOW_MS + turn
+def _row(random: Random, position: int, state: StepState, index: int) -> StepRow:
+    at_ms = NOW_MS + index
     small: list[bytes | None] = [None, b"null", b'{"a":1}', b"[" + b"1," * random.randrange(60) + b"1]"]
     large: list[bytes | None] = [str(random.randrange(10**6)).encode() * random.choice([40, 2_000])]
     return StepRow(
@@ -198,23 +202,23 @@ def _row(random: Random, position: int, state: StepState, turn: int) -> StepRow:
     )
 
 
-def _note(random: Random, turn: int) -> KeptNote:
+def _note(random: Random, index: int) -> KeptNote:
     kind: NoteKind = random.choice(["failed", "lost", "signalled", "paused"])
-    body = {"attempt": 1, "name": random.choice(["go", "stop"]), "data": [turn, None]}
-    return KeptNote(NOW_MS + turn, kind, random.choice([None, 0, 3]), random.choice([{}, body]))
+    body = {"attempt": 1, "name": random.choice(["go", "stop"]), "data": [index, None]}
+    return KeptNote(NOW_MS + index, kind, random.choice([None, 0, 3]), random.choice([{}, body]))
 
 
-def _change(random: Random, turn: int) -> ExecutionChange:
+def _change(random: Random, index: int) -> ExecutionChange:
     states: Sequence[RunState | Literal["same"]] = ("same", "running", "running", "paused", "completed", "failed")
     state = random.choice(states)
-    ended = state in RUN_ENDED
+    is_final = state in RUN_ENDED
     return ExecutionChange(
         state=None if state == "same" else state,
-        started_ms=random.choice([None, NOW_MS + turn]),
-        ended_ms=NOW_MS + turn if ended else None,
+        started_ms=random.choice([None, NOW_MS + index]),
+        ended_ms=NOW_MS + index if is_final else None,
         reason=random.choice([None, "", "because"]),
-        outputs={"artifact": "x" * 100} if ended else None,
-        counts=random.choice([None, {"completed": turn}]),
+        outputs={"artifact": "x" * 100} if is_final else None,
+        counts=random.choice([None, {"completed": index}]),
     )
 
 

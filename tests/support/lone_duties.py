@@ -1,4 +1,4 @@
-"""Duties of a process that belongs to no coterie."""
+"""Singleton tasks for a process that is not a member of a coterie."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -11,12 +11,12 @@ from coterie.cluster.singleton_tasks import Duty
 
 @dataclass(slots=True)
 class LoneDuties:
-    """Lets one part of the process at a time hold each duty, in the order of asking."""
+    """Grants each singleton task to one caller in the process at a time, in FIFO order."""
 
     _locks: dict[str, trio.Lock] = field(default_factory=dict[str, trio.Lock])
 
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncGenerator[Duty]:
-        """Waits until no other part holds the duty."""
+        """Wait until the singleton task is free, and hold it within the context."""
         async with self._locks.setdefault(name, trio.Lock()):
             yield Duty(name)

@@ -1,4 +1,4 @@
-"""Members that are a list, for tests of the commands that change it."""
+"""A fake membership service for testing the membership commands."""
 
 import threading
 
@@ -20,7 +20,7 @@ SECRETS = (ReadableSecretView("DEPLOY_KEY", "prod", ("alpha",)), ReadableSecretV
 
 
 class MembershipDouble:
-    """Keeps what it is asked for. `invites` tells whether a new admin may invite others."""
+    """Records all calls. `can_invite` is whether a new admin may invite other peers."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[object, ...]] = []

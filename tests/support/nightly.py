@@ -1,4 +1,4 @@
-"""Parameters that only `make nightly` tries."""
+"""Test parameters that only `make nightly` runs."""
 
 from collections.abc import Iterable
 
@@ -6,5 +6,5 @@ import pytest
 
 
 def nightly(values: Iterable[object]):
-    """These, beside the few that every run tries."""
+    """Return the values as pytest parameters with the `nightly` marker."""
     return [pytest.param(value, marks=pytest.mark.nightly) for value in values]

@@ -1,4 +1,4 @@
-"""Packages of others as oracles and clients for tests: installed once, outside of the tree, by npm or pip itself."""
+"""Installs third-party packages that tests use as oracles and clients, once and outside the source tree."""
 
 import fcntl
 import hashlib
@@ -21,7 +21,7 @@ def _cache_dir() -> Path:
 
 @cache
 def node_packages(*packages: str) -> Path:
-    """A folder whose `node_modules` has these packages, given as `name@version`."""
+    """Return a directory whose `node_modules` contains these packages, given as `name@version`."""
     require_tool("node")
     require_tool("npm")
     command = ("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error")
@@ -30,62 +30,66 @@ def node_packages(*packages: str) -> Path:
 
 @cache
 def python_program(package: str, name: str) -> Path:
-    """A program that comes as a package for Python, given as `name==version`."""
+    """Install a Python package, given as `name==version`, and return the path of its program `name`."""
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".")
     return _installed(command, (package,), {}) / "bin" / name
 
 
 def _installed(command: tuple[str, ...], packages: tuple[str, ...], files: dict[str, str]) -> Path:
-    """The folder in which the command has installed the packages, beside the `files`."""
+    """Write `files` and run the install command in a cache directory, unless it exists. Return the directory."""
     name = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:16]
-    folder = _cache_dir() / name
-    if folder.is_dir():
-        return folder
-    making = folder.with_name(f"{name}.{os.getpid()}")
-    making.mkdir(parents=True)
+    directory = _cache_dir() / name
+    if directory.is_dir():
+        return directory
+    staging_dir = directory.with_name(f"{name}.{os.getpid()}")
+    staging_dir.mkdir(parents=True)
     for file, text in files.items():
-        (making / file).write_text(text)
-    done = subprocess.run(
-        [*command, *packages], cwd=making, capture_output=True, text=True, timeout=INSTALL_S_MAX, check=False
+        (staging_dir / file).write_text(text)
+    process = subprocess.run(
+        [*command, *packages], cwd=staging_dir, capture_output=True, text=True, timeout=INSTALL_S_MAX, check=False
     )
-    if done.returncode != 0:
-        shutil.rmtree(making)
-        report_missing_tool(f"{command[0]} cannot install {' '.join(packages)}: {done.stderr.strip()[-300:]}")
+    if process.returncode != 0:
+        shutil.rmtree(staging_dir)
+        report_missing_tool(f"{command[0]} cannot install {' '.join(packages)}: {process.stderr.strip()[-300:]}")
     try:
-        making.rename(folder)
-    except OSError:  # another test run was faster
-        shutil.rmtree(making)
-    return folder
+        staging_dir.rename(directory)
+    except OSError:  # another test process installed the packages first
+        shutil.rmtree(staging_dir)
+    return directory
 
 
 @cache
-def locked_packages(folder: Path) -> Path:
-    """A folder of ours with a `package-lock.json`, its packages installed in `node_modules`."""
+def locked_packages(directory: Path) -> Path:
+    """Install the packages of the `package-lock.json` in `directory` if necessary, and return `directory`."""
     require_tool("node")
     require_tool("npm")
-    lock, installed = folder / "package-lock.json", folder / "node_modules" / ".package-lock.json"
-    with lock.open() as turn:
-        fcntl.flock(turn, fcntl.LOCK_EX)  # other workers want the same packages
+    lock, installed = directory / "package-lock.json", directory / "node_modules" / ".package-lock.json"
+    with lock.open() as lock_file:
+        fcntl.flock(lock_file, fcntl.LOCK_EX)  # other pytest workers may install concurrently
         if installed.exists() and installed.stat().st_mtime >= lock.stat().st_mtime:
-            return folder
+            return directory
         command = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=INSTALL_S_MAX, check=False)
-    if done.returncode != 0:
-        report_missing_tool(f"npm cannot install the packages of {folder.name}: {done.stderr.strip()[-300:]}")
-    return folder
+        process = subprocess.run(
+            command, cwd=directory, capture_output=True, text=True, timeout=INSTALL_S_MAX, check=False
+        )
+    if process.returncode != 0:
+        report_missing_tool(f"npm cannot install the packages of {directory.name}: {process.stderr.strip()[-300:]}")
+    return directory
 
 
-def run_node(folder: Path, script: str, *arguments: str, env: dict[str, str] | None = None, timeout: float = 60) -> str:
-    """Runs a module with the packages of `folder` and returns what it prints; fails with what it complains of."""
-    done = subprocess.run(
+def run_node(
+    directory: Path, script: str, *arguments: str, env: dict[str, str] | None = None, timeout: float = 60
+) -> str:
+    """Run an ES module with the packages in `directory` and return its stdout. Fail if it exits with an error."""
+    process = subprocess.run(
         ["node", "--input-type=module", "-", *arguments],
         input=script,
-        cwd=folder,
+        cwd=directory,
         env={**os.environ, **(env or {})},
         capture_output=True,
         text=True,
         timeout=timeout,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert process.returncode == 0, process.stdout + process.stderr
+    return process.stdout

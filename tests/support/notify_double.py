@@ -1,4 +1,4 @@
-"""Notifications that are made of lists, for tests of the commands."""
+"""A fake notification service for testing the notification commands."""
 
 from coterie.monitoring.notifications.views import (
     AnswerView,
@@ -12,7 +12,7 @@ PEER = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
 
 
 class NotifyDouble:
-    """Tells what it is given to tell: at first of a webhook that answers, and of a chat that does not."""
+    """Returns views that the test can replace. By default, a webhook works and a chat target fails."""
 
     def __init__(self) -> None:
         self.targets: tuple[TargetView, ...] = (

@@ -1,4 +1,4 @@
-"""A double of the overview, which answers from the runs of a test."""
+"""A fake overview service that derives its views from the runs of a fake daemon."""
 
 from collections import Counter
 from itertools import islice
@@ -20,7 +20,7 @@ from coterie.cluster.views import JobView, RunView
 
 
 class OverviewDouble:
-    """Implements `Overviews` over another double. All its runs are of the branch main, and fail in line 7 of a file."""
+    """Implements `Overviews` on top of a fake daemon. All runs are on branch main, and all failures are in line 7."""
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
@@ -33,16 +33,16 @@ class OverviewDouble:
         failed = tuple(_row(run) for run in runs if run.status == "failure")
         lists = {"machines": machines, "running": running, "failed": failed, "waiting": waiting}
         return NowView(
-            **lists, totals={"free": 1, "draining": 0, "away": 0, **{name: len(each) for name, each in lists.items()}}
+            **lists, totals={"free": 1, "draining": 0, "away": 0, **{name: len(items) for name, items in lists.items()}}
         )
 
     async def rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
         runs = self.daemon.runs(100_000)
         older = runs[[run.run for run in runs].index(self.daemon.run(before).run) + 1 :] if before else runs
         rows = [row for row in map(_row, older) if _is_wanted(row, wanted)]
-        shown = tuple(islice(rows, limit))
+        page = tuple(islice(rows, limit))
         names = tuple(sorted({run.workflow for run in runs}))
-        return RunRowsView(shown, shown[-1].run if len(rows) > limit else None, names, ("main",), ())
+        return RunRowsView(page, page[-1].run if len(rows) > limit else None, names, ("main",), ())
 
     async def row(self, run: str) -> RunRow:
         return _row(self.daemon.run(run))
@@ -53,16 +53,18 @@ class OverviewDouble:
         return ExplainView(view.run, tuple(WaitingView(job.id, job.status, job.reason, ()) for job in waiting))
 
 
-def _is_wanted(row: RunRow, wanted: RunFilter) -> bool:
-    named = (wanted.status, row.status), (wanted.workflow, row.workflow), (wanted.branch, row.branch)
+def _is_wanted(row: RunRow, run_filter: RunFilter) -> bool:
+    comparisons = (run_filter.status, row.status), (run_filter.workflow, row.workflow), (run_filter.branch, row.branch)
     searchable = f"{row.run} {row.workflow} {row.branch} {row.commit} {row.title} {row.submitter}".casefold()
-    names_match = all(name.casefold() in ("", actual.casefold()) for name, actual in (*named, (wanted.tag, row.tag)))
-    return names_match and wanted.text.casefold() in searchable
+    names_match = all(
+        name.casefold() in ("", actual.casefold()) for name, actual in (*comparisons, (run_filter.tag, row.tag))
+    )
+    return names_match and run_filter.text.casefold() in searchable
 
 
 def _row(run: RunView) -> RunRow:
-    broken = next((job for job in run.jobs if job.status == "failure"), None)
-    failure = FailureView(broken.id, "Test", broken.reason, "src/a.py", 7, 3) if broken else None
+    failed_job = next((job for job in run.jobs if job.status == "failure"), None)
+    failure = FailureView(failed_job.id, "Test", failed_job.reason, "src/a.py", 7, 3) if failed_job else None
     return RunRow(
         run=run.run,
         workflow=run.workflow,
@@ -82,7 +84,17 @@ def _row(run: RunView) -> RunRow:
 
 
 def _job_row(run: RunView, job: JobView) -> JobRow:
-    name, at, wait = "peer-1" if job.peer else "", run.submitted_at, bool(job.approvers)
+    name, submitted_at, needs_approval = "peer-1" if job.peer else "", run.submitted_at, bool(job.approvers)
     return JobRow(
-        run.run, run.workflow, job.id, job.status, job.peer, name, job.started_at, at, job.step, job.reason, wait
+        run.run,
+        run.workflow,
+        job.id,
+        job.status,
+        job.peer,
+        name,
+        job.started_at,
+        submitted_at,
+        job.step,
+        job.reason,
+        needs_approval,
     )

@@ -1,4 +1,4 @@
-"""The daemon's page, of a real daemon or before one that is made of lists, and visitors of all kinds."""
+"""Serves the dashboard from a real or fake daemon, and provides an HTTP client and accessibility checks for it."""
 
 import http.client
 import json
@@ -26,19 +26,19 @@ SETTINGS = {
 }
 BARRIERS = """
     await page.waitForFunction(() => !location.hash && localStorage.length);
-    const found = [];
+    const violations = [];
     for (const path of argument.paths) {
         await page.goto(new URL(path, page.url()).href);
-        await page.locator(argument.shown).first().waitFor();
+        await page.locator(argument.readySelector).first().waitFor();
         for (const [colorScheme, width] of [["light", 1280], ["dark", 320]]) {
             await page.emulateMedia({ colorScheme });
             await page.setViewportSize({ width, height: 700 });
-            found.push(...(await axe(page)).map((each) => `${path} ${colorScheme} ${each}`));
+            violations.push(...(await axe(page)).map((violation) => `${path} ${colorScheme} ${violation}`));
             const isTooWide = () => document.documentElement.scrollWidth > innerWidth;
-            if (await page.evaluate(isTooWide)) found.push(`${path} is too wide`);
+            if (await page.evaluate(isTooWide)) violations.push(`${path} is too wide`);
         }
     }
-    return found;
+    return violations;
 """
 
 
@@ -49,7 +49,7 @@ class Answer(NamedTuple):
 
 
 class Visitor:
-    """Speaks to the port as a browser does, or as whoever wants to pass for one."""
+    """An HTTP client that acts as a browser, or as an attacker who imitates one."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -59,53 +59,53 @@ class Visitor:
         self.cookie, self.value = "", ""
 
     def ask(self, path: str, body: object = None, method: str = "", **headers: str) -> Answer:
-        """Sends a request with what this visitor has; a header None is left out."""
+        """Send a request with this client's credentials. `headers` adds or overrides headers."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
         try:
-            own = {"host": self.host, "cookie": self.cookie, "x-coterie-page": self.value}
-            sent = {**own, **{name.replace("_", "-"): value for name, value in headers.items()}}
+            default_headers = {"host": self.host, "cookie": self.cookie, "x-coterie-page": self.value}
+            request_headers = {**default_headers, **{name.replace("_", "-"): value for name, value in headers.items()}}
             data = None if body is None else json.dumps(body)
             if data is not None:
-                sent.setdefault("content-type", "application/json")
-            connection.request(method or ("GET" if body is None else "POST"), path, data, sent)
-            answer = connection.getresponse()
-            return Answer(answer.status, answer.headers, b"" if path == "/v1/feed" else answer.read())
+                request_headers.setdefault("content-type", "application/json")
+            connection.request(method or ("GET" if body is None else "POST"), path, data, request_headers)
+            response = connection.getresponse()
+            return Answer(response.status, response.headers, b"" if path == "/v1/feed" else response.read())
         finally:
             connection.close()
 
     def head(self, path: str) -> bytes:
-        """The request for a stream, which the caller reads."""
+        """Return the raw request for an event stream. The caller sends it and reads the stream."""
         lines = (f"GET {path}?page={self.value} HTTP/1.1", f"Host: {self.host}", f"Cookie: {self.cookie}")
         return "\r\n".join((*lines, "", "")).encode()
 
     def enter(self) -> "Visitor":
-        """Trades the token for a session."""
-        answer = self.ask("/session", {"token": self.token})
-        assert answer.status == 200, answer
-        self.cookie = answer.headers["set-cookie"].partition(";")[0]
-        self.value = json.loads(answer.body)["header"]
+        """Exchange the token for a session."""
+        response = self.ask("/session", {"token": self.token})
+        assert response.status == 200, response
+        self.cookie = response.headers["set-cookie"].partition(";")[0]
+        self.value = json.loads(response.body)["header"]
         return self
 
 
 @contextmanager
-def page_served(double: DaemonDouble, directory: Path) -> Generator[Callable[[], str]]:
-    """Serves the page; each call gives an address that opens it in one more browser."""
-    with served_executions(directory, double, Dashboard("127.0.0.1:0", enabled=False)) as socket:
+def page_served(fake_daemon: DaemonDouble, directory: Path) -> Generator[Callable[[], str]]:
+    """Serve the dashboard, and yield a function that returns a new login URL on each call."""
+    with served_executions(directory, fake_daemon, Dashboard("127.0.0.1:0", enabled=False)) as socket:
         yield lambda: str(Client(socket).open_dashboard()["url"])
 
 
 @contextmanager
-def daemon_with_page(folder: Path) -> Generator[Daemon]:
-    """A real daemon, alone in its coterie."""
-    found(folder / "alpha", "office")
-    daemon = Daemon(folder / "alpha", settings=SETTINGS)
+def daemon_with_page(directory: Path) -> Generator[Daemon]:
+    """Run a real daemon that is the only member of its coterie."""
+    found(directory / "alpha", "office")
+    daemon = Daemon(directory / "alpha", settings=SETTINGS)
     with daemons(daemon):
         daemon.start().ready()
         yield daemon
 
 
-def barriers(chromium: Browser, daemon: Daemon, paths: list[str], shown: str) -> list[str]:
-    """Lists barriers for people on pages, wide and narrow, light and dark; `shown` selects the element to wait for."""
+def barriers(chromium: Browser, daemon: Daemon, paths: list[str], ready_selector: str) -> list[str]:
+    """Check the pages in wide light and narrow dark layouts, after waiting for the element `ready_selector`."""
     url = str(daemon.client.open_dashboard()["url"])
-    told: list[str] = chromium.visit(url, BARRIERS, {"paths": paths, "shown": shown})
-    return told
+    violations: list[str] = chromium.visit(url, BARRIERS, {"paths": paths, "readySelector": ready_selector})
+    return violations

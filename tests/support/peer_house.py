@@ -1,4 +1,4 @@
-"""Helpers for the tests of one peer."""
+"""Helpers for tests of a single peer."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -11,45 +11,43 @@ from protocols.building import Pen, spec, submit
 from support.shell_doubles import Home
 
 
-def wish(home: Home, *tasks: str, retries: int = 0) -> Submit:
-    """A submission whose plan is here."""
+def wish(harness: Home, *tasks: str, retries: int = 0) -> Submit:
+    """Return a `Submit` op whose plan blob is stored locally."""
     specs = [spec(task) for task in tasks or ("t",)]
-    return replace(submit(*specs, retries=retries), plan=home.blob())
+    return replace(submit(*specs, retries=retries), plan=harness.blob())
 
 
-def ops_of(home: Home) -> Iterator[object]:
-    """Every op that is durable."""
-    for data in home.store.replay():
+def ops_of(harness: Home) -> Iterator[object]:
+    for data in harness.store.replay():
         yield from decoded(data).ops
 
 
 def decoded(data: bytes) -> Event:
-    """An event of our own store."""
     return decode_event_untrusted(data)
 
 
-async def ended(home: Home, run: RunId, task: str = "t") -> str:
-    """The status with which a task ends."""
-    with home.peer.changes.watch() as changes:
-        while (status := status_of(home, run, task)) is None:
+async def ended(harness: Home, run: RunId, task: str = "t") -> str:
+    """Wait until the task finishes, and return its status."""
+    with harness.peer.changes.watch() as changes:
+        while (status := status_of(harness, run, task)) is None:
             await anext(changes)
         return status
 
 
-def status_of(home: Home, run: RunId, task: str = "t") -> str | None:
-    """The status of a task, None while it has none."""
-    found = home.replica.state.run(run)
-    assert found is not None
-    return found.view(task, home.replica.state.authority).status
+def status_of(harness: Home, run: RunId, task: str = "t") -> str | None:
+    """Return the status of a task, or None if it has not finished."""
+    run_state = harness.replica.state.run(run)
+    assert run_state is not None
+    return run_state.view(task, harness.replica.state.authority).status
 
 
 async def idle() -> None:
-    """Returns once everybody waits."""
+    """Wait until all trio tasks are blocked."""
     await trio.testing.wait_all_tasks_blocked()
 
 
 def two_peers() -> Pen:
-    """A coterie of two, who both submit and work."""
-    pen = Pen()
-    pen.join(2)
-    return pen
+    """Return the history of a coterie with two members that both submit and run tasks."""
+    author = Pen()
+    author.join(2)
+    return author

@@ -1,13 +1,13 @@
-/* Logs what a program does to the files below one folder, in order, so that a power cut at any instant can be acted out.
+/* Logs a program's changes to the files under one directory, in order, to simulate a power failure at any point.
  *
- * Loaded with LD_PRELOAD. POWER_CUT_FOLDER names the folder, POWER_CUT_LOG the log outside of it. power_cut.py reads
- * the log and says what of it a disk may hold. Each record is one write to the log, which is opened with O_APPEND:
+ * Load it with LD_PRELOAD. POWER_CUT_FOLDER is the directory, and POWER_CUT_LOG is a log file outside it. power_cut.py
+ * reads the log and computes the possible disk contents. Each record is a single write to the log (O_APPEND):
  *
  *   char kind; uint64 inode; int64 offset; uint64 length of the path; uint64 length of the data; path; data
  *
- * kinds: o a file was made (path), w bytes were written, t the file was cut or grown to the offset, s the file or
- * folder was synced, r renamed (path to data), u unlinked, d a folder was made, m a mark of the program (data).
- * Paths are absolute. A call that would write in a way that is not logged ends the program.
+ * Kinds: o file created (path), w data written, t file truncated or extended to the offset, s file or directory synced,
+ * r renamed (path to data), u unlinked, d directory created, m mark from the program (data).
+ * Paths are absolute. A call that would write without being logged aborts the program.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -24,7 +24,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER; /* a call and its record are one */
+static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER; /* makes a call and its record atomic */
 static const char *folder;
 static size_t folder_length;
 static int log_file = -1;
@@ -38,7 +38,7 @@ __attribute__((constructor)) static void begin(void) {
     }
     folder_length = strlen(folder);
     int file = (int)syscall(SYS_openat, AT_FDCWD, path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    log_file = (int)syscall(SYS_fcntl, file, F_DUPFD_CLOEXEC, 500); /* out of the way of what the program counts on */
+    log_file = (int)syscall(SYS_fcntl, file, F_DUPFD_CLOEXEC, 500); /* a high number, to keep low descriptors free */
     syscall(SYS_close, file);
     if (log_file < 0) abort();
 }
@@ -56,7 +56,7 @@ static void record(char kind, uint64_t inode, int64_t offset, const char *path, 
     if (written != (ssize_t)(33 + path_length + length)) abort();
 }
 
-/* For a program to say what it has acknowledged; see power_cut.py. */
+/* Called by the program to record an acknowledgement; see power_cut.py. */
 void power_cut_mark(const char *text, uint64_t length) {
     pthread_mutex_lock(&turn);
     if (folder) record('m', 0, 0, NULL, text, length);
@@ -67,7 +67,7 @@ static int below(const char *path) {
     return folder && strncmp(path, folder, folder_length) == 0 && (path[folder_length] == '/' || !path[folder_length]);
 }
 
-/* The absolute path of `path` as seen from `directory`; says whether it lies in the folder. */
+/* Resolves `path` relative to `directory` into `out`. Returns whether it is under the recorded directory. */
 static int place(int directory, const char *path, char *out) {
     char base[PATH_MAX];
     if (!folder) return 0;
@@ -89,7 +89,7 @@ static int place(int directory, const char *path, char *out) {
     return below(out);
 }
 
-/* The same for an open file. */
+/* Like `place`, for an open file descriptor. */
 static int file_place(int file, char *out) {
     char link[64];
     if (!folder) return 0;
@@ -151,7 +151,7 @@ static ssize_t write_logged(int file, const void *data, size_t size, off_t offse
     ssize_t done = placed ? syscall(SYS_pwrite64, file, data, size, offset) : syscall(SYS_write, file, data, size);
     saved = done < 0 ? errno : saved;
     if (done > 0) {
-        if (!placed) offset = syscall(SYS_lseek, file, 0, SEEK_CUR) - done; /* right for O_APPEND too */
+        if (!placed) offset = syscall(SYS_lseek, file, 0, SEEK_CUR) - done; /* also correct for O_APPEND */
         record('w', inode_of(file), offset, path, data, (uint64_t)done);
     }
     errno = saved;
@@ -200,7 +200,7 @@ static int rename_logged(int from, const char *old, int to, const char *new) {
     int saved = errno;
     int inside = place(from, old, source) | place(to, new, target) << 1;
     errno = saved;
-    if (inside == 1 || inside == 2) abort(); /* in or out of the folder: not logged */
+    if (inside == 1 || inside == 2) abort(); /* moves into or out of the directory are not supported */
     pthread_mutex_lock(&turn);
     int failed = (int)syscall(SYS_renameat2, from, old, to, new, 0);
     saved = failed ? errno : saved;
@@ -244,7 +244,7 @@ static int mkdir_logged(int directory, const char *path, mode_t mode) {
 int mkdir(const char *path, mode_t mode) { return mkdir_logged(AT_FDCWD, path, mode); }
 int mkdirat(int directory, const char *path, mode_t mode) { return mkdir_logged(directory, path, mode); }
 
-/* What is not logged must not happen in silence. */
+/* Abort on calls that modify recorded files but cannot be logged. */
 #define REFUSE_FILE(file) \
     do { \
         char path[PATH_MAX]; \

@@ -1,22 +1,22 @@
-"""Acts out power cuts: what of a folder may be on the disk if the power fails at some instant of a program's run.
+"""Simulates power failures: computes what a directory may contain if power is lost at any point while a program runs.
 
-A library loaded into the program (power_cut.c, compiled here) logs every change to files below one folder, every sync,
-and the program's own marks, in order. `Disk` replays the log. What was synced is on the disk; of the rest, a disk may
-hold nothing, or any part of it. So a test goes:
+A preloaded library (power_cut.c) logs, in order, every change to the files under one directory, every fsync, and the
+program's own marks. `SimulatedDisk` replays the log. Synced data is always on the disk, and any subset of the unsynced
+data may be. A typical test:
 
-    library = recorder(tmp_path)                               # skips the test where there is no C compiler
-    subprocess.run([...], env={**os.environ, **environment(library, folder, log)})    # it may be killed, too
-    disk = Disk(folder)
-    for record in read(log):                                   # the program calls mark("done 7") as it acknowledges
+    library = compile_recorder(tmp_path)      # skips the test if there is no C compiler
+    subprocess.run([...], env={**os.environ, **make_recorder_env(library, directory, log)})  # may also be killed
+    disk = SimulatedDisk(directory)
+    for record in read_records(log):          # the program calls mark("done 7") for each acknowledgement
         disk.apply(record)
         ...
-        disk.image(copy)                                       # nothing but what was synced
-        disk.image(copy, Random(7))                            # and any part of the rest
-        assert whatever disk.marks acknowledges is in copy
+        disk.write_image(copy)                # only synced data
+        disk.write_image(copy, Random(7))     # plus a random subset of unsynced data
+        # assert that copy contains everything that disk.marks acknowledges
 
-A sync of a file makes its bytes durable, and not its name: that takes a sync of its folder, as POSIX has it. A rename
-is one change: in both folders or in none. Memory maps are not seen, which for SQLite are only of the `-shm` file, and
-that is rebuilt. What the program starts is recorded too, unless it gets an environment without LD_PRELOAD.
+As in POSIX, syncing a file makes its content durable, but its name is durable only after its directory is synced.
+A rename is atomic across both directories. Memory-mapped writes are not recorded; SQLite maps only the `-shm` file,
+which it rebuilds. Child processes are recorded too, unless their environment lacks LD_PRELOAD.
 """
 
 import ctypes
@@ -30,14 +30,14 @@ from random import Random
 
 from support.tools import require_tool
 
-SECTOR_BYTES = 512  # a disk writes a sector whole or not at all
+SECTOR_BYTES = 512  # sector writes are atomic
 COMPILE_TIMEOUT_S = 60
 _HEAD = struct.Struct("<cQqQQ")
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A recorded change: its kind, the inode, the offset or size, the path, and the bytes."""
+    """A recorded change. `offset` is the new size if the change is a truncation."""
 
     kind: str
     inode: int
@@ -46,36 +46,36 @@ class Record:
     data: bytes
 
 
-def recorder(folder: Path) -> Path:
-    """The library, compiled into `folder`."""
+def recorder(directory: Path) -> Path:
+    """Compile the recording library into `directory` and return its path."""
     compiler = require_tool("gcc", "cc")
-    library = folder / "power_cut.so"
+    library = directory / "power_cut.so"
     source = Path(__file__).with_suffix(".c")
     command = [compiler, "-std=gnu11", "-O1", "-shared", "-fPIC", "-o", str(library), str(source)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=COMPILE_TIMEOUT_S, check=False)
-    assert done.returncode == 0, done.stderr
+    process = subprocess.run(command, capture_output=True, text=True, timeout=COMPILE_TIMEOUT_S, check=False)
+    assert process.returncode == 0, process.stderr
     return library
 
 
-def environment(library: Path, folder: Path, log: Path) -> dict[str, str]:
-    """The variables for a program whose changes below `folder` are to be appended to `log`.
+def environment(library: Path, directory: Path, log: Path) -> dict[str, str]:
+    """Return the environment variables that make a program log its changes under `directory` to `log`.
 
-    The folder must exist, the log must lie outside of it.
+    The directory must exist, and the log must be outside it.
     """
-    return {"LD_PRELOAD": str(library), "POWER_CUT_FOLDER": str(folder.resolve()), "POWER_CUT_LOG": str(log)}
+    return {"LD_PRELOAD": str(library), "POWER_CUT_FOLDER": str(directory.resolve()), "POWER_CUT_LOG": str(log)}
 
 
 def mark(text: str) -> None:
-    """Notes in the recorded program that it has acknowledged something. Raises AttributeError elsewhere."""
+    """Record an acknowledgement. Raise AttributeError if the recording library is not loaded."""
     data = text.encode()
     ctypes.CDLL(None).power_cut_mark(ctypes.c_char_p(data), ctypes.c_uint64(len(data)))
 
 
 def read(log: Path) -> Iterator[Record]:
-    """The records in order; a torn one at the end, of a program that was killed, is left out."""
+    """Yield the records in order, skipping a truncated last record from a killed program."""
     with log.open("rb") as file:
-        while len(head := file.read(_HEAD.size)) == _HEAD.size:
-            kind, inode, offset, path_bytes, data_bytes = _HEAD.unpack(head)
+        while len(header := file.read(_HEAD.size)) == _HEAD.size:
+            kind, inode, offset, path_bytes, data_bytes = _HEAD.unpack(header)
             path, data = file.read(path_bytes), file.read(data_bytes)
             if len(data) == data_bytes:
                 yield Record(kind.decode(), inode, offset, path.decode(), data)
@@ -107,7 +107,7 @@ class _File:
 
 @dataclass(slots=True, eq=False)
 class _Naming:
-    """Names given (a node) and taken (None) at once, in one folder or two."""
+    """An atomic change to the entries of one or two directories. A node adds an entry, and None removes one."""
 
     changes: list[tuple["_Folder", str, "_Node | None"]]
     synced: bool = False
@@ -115,19 +115,19 @@ class _Naming:
     def sync(self) -> None:
         if not self.synced:
             self.synced = True
-            for folder, name, node in self.changes:
-                _name(folder.synced, name, node)
+            for directory, name, node in self.changes:
+                _name(directory.synced, name, node)
 
 
 @dataclass(slots=True, eq=False)
 class _Folder:
     synced: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])
-    seen: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])  # by programs, as long as there is power
+    seen: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])  # the entries that running programs see
     pending: list[_Naming] = field(default_factory=list[_Naming])
 
     def sync(self) -> None:
-        for naming in self.pending:
-            naming.sync()  # in the other folder of a rename, too
+        for change in self.pending:
+            change.sync()  # a rename also syncs the other directory's entry
         self.pending.clear()
         self.synced = dict(self.seen)
 
@@ -136,20 +136,20 @@ _Node = _File | _Folder
 
 
 class Disk:
-    """The disk below `folder`, which was as in `base` when the recording began, or empty."""
+    """The simulated disk under `directory`. Its initial content is a copy of `base`, or empty."""
 
-    def __init__(self, folder: Path, base: Path | None = None) -> None:
-        self._folder = folder.resolve()
+    def __init__(self, directory: Path, base: Path | None = None) -> None:
+        self._folder = directory.resolve()
         self._top = _Folder() if base is None else _loaded(base)
         self._files: dict[int, _File] = {}
         self.marks: list[str] = []
 
     def apply(self, record: Record) -> None:
-        """Goes on by one record."""
+        """Apply the next record."""
         match record.kind:
             case "o":
-                made = self._files[record.inode] = _File()
-                self._rename({record.path: made})
+                new_file = self._files[record.inode] = _File()
+                self._rename({record.path: new_file})
             case "d":
                 self._rename({record.path: _Folder()})
             case "u":
@@ -165,28 +165,29 @@ class Disk:
             case "m":
                 self.marks.append(record.data.decode())
             case _:
-                raise ValueError(f"record of kind {record.kind}")
+                raise ValueError(f"unknown record kind {record.kind}")
 
     def image(self, target: Path, random: Random | None = None) -> None:
-        """Replaces the folder `target` by what a disk holds after a power cut now.
+        """Replace the directory `target` with the disk's content after a power failure at this point.
 
-        That is what was synced, and with `random` any part of what was not: names up to some change in each folder,
-        writes whole, torn at a sector, or not at all. The disk itself stays as it is.
+        The image contains all synced data. With `random`, it also contains a subset of the unsynced data: a prefix of
+        the entry changes in each directory, and each write either complete, torn at a sector boundary, or missing. The
+        disk itself is not modified.
         """
         shutil.rmtree(target, ignore_errors=True)
-        lucky = set[_Naming]() if random is None else _lucky(self._top, random)
-        _write(self._top, target, lucky, random)
+        persisted_early = set[_Naming]() if random is None else _lucky(self._top, random)
+        _write(self._top, target, persisted_early, random)
 
     def _file(self, record: Record) -> _File:
-        known = self._files.get(record.inode)
-        if known is None:
+        file = self._files.get(record.inode)
+        if file is None:
             node = self._node(record.path)
-            assert isinstance(node, _File), f"{record.path} was written and never made"
-            known = self._files[record.inode] = node
-        return known
+            assert isinstance(node, _File), f"{record.path} was written but never created"
+            file = self._files[record.inode] = node
+        return file
 
     def _node(self, path: str) -> "_Node | None":
-        """The file or folder that programs see under a path now."""
+        """Return the file or directory that programs currently see at `path`."""
         node: _Node | None = self._top
         for part in Path(path).relative_to(self._folder).parts:
             node = node.seen.get(part) if isinstance(node, _Folder) else None
@@ -195,13 +196,13 @@ class Disk:
     def _rename(self, names: Mapping[str, "_Node | None"]) -> None:
         changes: list[tuple[_Folder, str, _Node | None]] = []
         for path, node in names.items():
-            folder = self._node(str(Path(path).parent))
-            assert isinstance(folder, _Folder), path
-            changes.append((folder, Path(path).name, node))
-        naming = _Naming(changes)
-        for folder, name, node in changes:
-            _name(folder.seen, name, node)
-            folder.pending.append(naming)
+            directory = self._node(str(Path(path).parent))
+            assert isinstance(directory, _Folder), path
+            changes.append((directory, Path(path).name, node))
+        change = _Naming(changes)
+        for directory, name, node in changes:
+            _name(directory.seen, name, node)
+            directory.pending.append(change)
 
 
 def _name(names: "dict[str, _Node]", name: str, node: "_Node | None") -> None:
@@ -212,7 +213,7 @@ def _name(names: "dict[str, _Node]", name: str, node: "_Node | None") -> None:
 
 
 def _change(content: bytearray, offset: int, data: bytes | None) -> None:
-    """Writes bytes at the offset; None cuts or grows to it."""
+    """Write `data` at the offset. If `data` is None, truncate or extend the content to the offset."""
     if data is None:
         del content[offset:]
         content.extend(bytes(offset - len(content)))
@@ -229,25 +230,25 @@ def _loaded(path: Path) -> _Folder:
     return _Folder(nodes, dict(nodes))
 
 
-def _lucky(folder: _Folder, random: Random) -> "set[_Naming]":
-    """Changes of names that came to the disk before they had to; a rename comes to both of its folders."""
-    chosen = set(folder.pending[: random.randint(0, len(folder.pending))])
-    for node in folder.seen.values():
+def _lucky(directory: _Folder, random: Random) -> "set[_Naming]":
+    """Choose unsynced entry changes that reached the disk anyway. A rename applies to both of its directories."""
+    chosen = set(directory.pending[: random.randint(0, len(directory.pending))])
+    for node in directory.seen.values():
         if isinstance(node, _Folder):
             chosen |= _lucky(node, random)
     return chosen
 
 
-def _write(folder: _Folder, target: Path, lucky: "set[_Naming]", random: Random | None) -> None:
+def _write(directory: _Folder, target: Path, persisted_early: "set[_Naming]", random: Random | None) -> None:
     target.mkdir(parents=True)
-    names = dict(folder.synced)
-    for naming in folder.pending:
-        if naming.synced or naming in lucky:
-            for of, name, node in naming.changes:
-                if of is folder:
+    names = dict(directory.synced)
+    for change in directory.pending:
+        if change.synced or change in persisted_early:
+            for changed_directory, name, node in change.changes:
+                if changed_directory is directory:
                     _name(names, name, node)
     for name, node in names.items():
         if isinstance(node, _File):
             (target / name).write_bytes(node.on_disk(random))
         else:
-            _write(node, target / name, lucky, random)
+            _write(node, target / name, persisted_early, random)

@@ -1,7 +1,7 @@
-"""Starts `coterie` commands by forking a process that has imported everything: importing takes most of a test's time.
+"""Starts `coterie` commands from a fork server that has already imported everything, since imports dominate test time.
 
-The server (`python preloaded.py PATH`) has one connection for each command. The client sends arguments, environment,
-folder and files; the server answers with the pid and, once the command has ended, with its exit code.
+The server (`python preloaded.py PATH`) accepts one connection per command. The client sends the arguments, environment,
+working directory and file descriptors. The server replies with the pid and, later, the exit code.
 """
 
 import atexit
@@ -25,19 +25,19 @@ FILES = 3
 
 
 class Command:
-    """A running command, as far as tests use `subprocess.Popen`."""
+    """A running command, with the subset of the `subprocess.Popen` interface that tests use."""
 
     def __init__(self, arguments: Sequence[str], env: Mapping[str, str], stdout: int, stderr: int) -> None:
         self.returncode: int | None = None
         self._server = _connect()
-        request = json.dumps({"arguments": arguments, "env": dict(env), "folder": os.getcwd()}).encode()
+        request = json.dumps({"arguments": arguments, "env": dict(env), "cwd": os.getcwd()}).encode()
         with open(os.devnull, "rb") as stdin:
             socket.send_fds(self._server, [len(request).to_bytes(4, "big")], [stdin.fileno(), stdout, stderr])
         self._server.sendall(request)
         self.pid = int.from_bytes(_receive(self._server, 4), "big")
 
     def wait(self, timeout: float | None = None) -> int:
-        """Its exit code; minus the signal that killed it."""
+        """Wait for the command and return its exit code, or the negated signal number if it was killed."""
         if self.returncode is None:
             self._server.settimeout(timeout)
             try:
@@ -49,19 +49,18 @@ class Command:
         return self.returncode
 
     def poll(self) -> int | None:
-        """Its exit code; None while it runs."""
+        """Return the exit code, or None if the command is still running."""
         try:
             return self.wait(0)
         except subprocess.TimeoutExpired:
             return None
 
     def send_signal(self, signal_: int) -> None:
-        """Signals it, unless it has ended."""
+        """Send a signal, unless the command has exited."""
         if self.poll() is None:
             os.kill(self.pid, signal_)
 
     def kill(self) -> None:
-        """Kills it."""
         self.send_signal(signal.SIGKILL)
 
 
@@ -73,12 +72,12 @@ def _connect() -> socket.socket:
 
 @cache
 def _server() -> tuple[str, "subprocess.Popen[bytes]"]:
-    """The socket of this test process's server, which ends with it."""
+    """Start this process's fork server and return its socket path and process. The server exits with this process."""
     path = str(Path(tempfile.mkdtemp(prefix="coterie-tests-")) / "s")
     server = subprocess.Popen([sys.executable, __file__, path], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     atexit.register(server.communicate)  # closes its standard input
     assert server.stdout is not None
-    assert server.stdout.readline(), "the process that imports coterie has ended"
+    assert server.stdout.readline(), "the fork server exited during startup"
     server.wait()
     return path, server
 
@@ -86,26 +85,26 @@ def _server() -> tuple[str, "subprocess.Popen[bytes]"]:
 def _receive(connection: socket.socket, length: int) -> bytes:
     data = b""
     while len(data) < length:
-        more = connection.recv(length - len(data))
-        if not more:
-            raise ConnectionError("the process that has imported coterie is gone")
-        data += more
+        chunk = connection.recv(length - len(data))
+        if not chunk:
+            raise ConnectionError("the fork server closed the connection")
+        data += chunk
     return data
 
 
 def serve(path: str) -> None:
-    """Serves until standard input ends. Returns only in the processes that are to run a command."""
+    """Serve until stdin is closed. This function returns only in the forked children, which then run a command."""
     children: dict[int, socket.socket] = {}
-    awake, wake = socket.socketpair()
-    wake.setblocking(False)
-    signal.set_wakeup_fd(wake.fileno())
+    wakeup_reader, wakeup_writer = socket.socketpair()
+    wakeup_writer.setblocking(False)
+    signal.set_wakeup_fd(wakeup_writer.fileno())
     signal.signal(signal.SIGCHLD, lambda *_: None)
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(path)
     listener.listen(64)
     print("ready", flush=True)
     with selectors.DefaultSelector() as selector:
-        for file in (listener, awake, sys.stdin.buffer):
+        for file in (listener, wakeup_reader, sys.stdin.buffer):
             selector.register(file, selectors.EVENT_READ)
         while True:
             ready = [key.fileobj for key, _ in selector.select()]
@@ -113,15 +112,15 @@ def serve(path: str) -> None:
                 os.unlink(path)
                 os.rmdir(os.path.dirname(path))
                 os._exit(0)
-            if awake in ready:
-                awake.recv(4096)
+            if wakeup_reader in ready:
+                wakeup_reader.recv(4096)
                 report(children)
             if listener in ready and start(listener.accept()[0], children):
                 return
 
 
 def start(connection: socket.socket, children: dict[int, socket.socket]) -> bool:
-    """Forks; true in the child, which has become what was asked for."""
+    """Fork a child for the request. Return True in the child and False in the server."""
     length, files, _, _ = socket.recv_fds(connection, 4, FILES)
     request = json.loads(_receive(connection, int.from_bytes(length, "big")))
     if child := os.fork():
@@ -135,7 +134,7 @@ def start(connection: socket.socket, children: dict[int, socket.socket]) -> bool
 
 
 def become(request: Mapping[str, object], files: Sequence[int]) -> None:
-    """Leaves nothing of the server in this process but its modules."""
+    """Replace the server's signal handlers, file descriptors and environment with those of the command."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for target, file in enumerate(files):
@@ -144,13 +143,13 @@ def become(request: Mapping[str, object], files: Sequence[int]) -> None:
     os.environ.clear()
     os.environ.update(request["env"])
     time.tzset()
-    os.chdir(request["folder"])
+    os.chdir(request["cwd"])
     random.seed()
     sys.argv = ["coterie", *request["arguments"]]
 
 
 def report(children: dict[int, socket.socket]) -> None:
-    """Tells the clients of all children that have ended."""
+    """Reap the exited children and send their exit codes to the clients."""
     while children:
         child, status = os.waitpid(-1, os.WNOHANG)
         if not child:
@@ -161,13 +160,13 @@ def report(children: dict[int, socket.socket]) -> None:
 
 if __name__ == "__main__":
     if os.fork():
-        os._exit(0)  # tests look at the children of their process: the server is none
+        os._exit(0)  # detach, because tests check their process for leaked children
     from coterie.app.name_servers import do_without_name_servers
 
     do_without_name_servers()
     import coterie.app.app  # noqa: F401
 
-    assert len(os.listdir("/proc/self/task")) == 1, "a process with threads cannot fork"
+    assert len(os.listdir("/proc/self/task")) == 1, "cannot fork safely: the process has started threads"
     gc.freeze()
     serve(sys.argv[1])
     runpy.run_module("coterie.cli", run_name="__main__", alter_sys=True)

@@ -1,4 +1,4 @@
-"""Real daemons for tests of faults: each `coterie up` in a process of its own, and the command line beside it."""
+"""Real daemons for fault tests. Each runs `coterie up` in a separate process and is controlled through the CLI."""
 
 import json
 import os
@@ -27,26 +27,26 @@ COMMAND_S_MAX = 90.0
 LOOK_S = 0.05
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 SETTINGS = {
-    # Short enough for a takeover to be watched; a machine that is busy with other tests must still keep its leases.
+    # Short enough to observe a failover, but long enough to renew leases on a machine that is busy with other tests.
     "lease_s": 3.0,
     "presence_interval_s": 1.0,
     "stagger_s": 0.2,
     "grace_s": 1.0,
     "slots": 2,
-    "isolation": "host",  # steps leave their traces in the folder of the test
+    "isolation": "host",  # steps write to the test's directory
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """A process that is no more."""
+    """The exit code and output of a finished process."""
 
     code: int
     stdout: str
     stderr: str
 
     def refused(self, code: int, *mentions: str) -> None:
-        """Checks that it ended with one clear sentence and a hint, not with a traceback."""
+        """Assert that the process exited with `code`, one error message and a hint, and without a traceback."""
         errors = [line for line in self.stderr.splitlines() if line.startswith("error:")]
         assert (self.code, len(errors)) == (code, 1), self.stderr
         assert "Traceback" not in self.stderr
@@ -56,16 +56,16 @@ class Ended:
 
 
 def environment(home: Path) -> dict[str, str]:
-    """The environment for the processes of a test: they see nothing of the user's own daemon."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "XDG_"))}
-    return {**kept, "HOME": str(home)}
+    """Return an environment for test processes that is isolated from the user's own daemon."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "XDG_"))}
+    return {**inherited, "HOME": str(home)}
 
 
 def coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> Ended:
-    """Runs one command as a user would."""
-    chosen = ["--socket", str(socket)] if socket else []
+    """Run a `coterie` command in a separate process."""
+    socket_options = ["--socket", str(socket)] if socket else []
     with TemporaryFile() as stdout, TemporaryFile() as stderr:
-        command = Command([*chosen, *map(str, arguments)], environment(home), stdout.fileno(), stderr.fileno())
+        command = Command([*socket_options, *map(str, arguments)], environment(home), stdout.fileno(), stderr.fileno())
         code = command.wait(COMMAND_S_MAX)
         return Ended(code, _text(stdout), _text(stderr))
 
@@ -77,7 +77,7 @@ def _text(file: IO[bytes]) -> str:
 
 @dataclass(slots=True)
 class Daemon:
-    """`coterie up` on a directory; `wrapped_in` is a command that starts it."""
+    """A `coterie up` process for a data directory. `wrapper` is an optional command prefix."""
 
     data_dir: Path
     listen: str = LOOPBACK
@@ -89,22 +89,21 @@ class Daemon:
 
     @property
     def socket(self) -> Path:
-        """The path of its control socket."""
+        """The path of the control socket."""
         return self.data_dir / "s"
 
     @property
     def client(self) -> Client:
-        """Asks it."""
+        """A client for the control socket."""
         return Client(self.socket)
 
     @property
     def pid(self) -> int:
-        """The id of the running process."""
         assert self.process is not None
         return self.process.pid
 
     def start(self) -> "Daemon":
-        """Starts it, without waiting."""
+        """Start the daemon without waiting for it to be ready."""
         config = self.data_dir.parent / f"{self.data_dir.name}.yaml"
         config.write_text(json.dumps({**SETTINGS, "listen": [self.listen], **self.settings}))
         command = ["up", "--data-dir", str(self.data_dir), "--socket", str(self.socket), "--config", str(config)]
@@ -120,66 +119,66 @@ class Daemon:
         return self
 
     def ready(self) -> Document:
-        """Its status, once it answers."""
+        """Wait until the daemon responds, and return its status."""
         return until(self._status, lambda status: status is not None, START_S_MAX) or {}
 
     def _status(self) -> Document | None:
         assert self.process is not None
         if self.process.poll() is not None:
-            pytest.fail(f"the daemon has ended: {self.ended().stderr}")
+            pytest.fail(f"the daemon exited: {self.ended().stderr}")
         try:
             return self.client.status()
         except UserError:
             return None
 
-    def stop(self, by: signal.Signals = signal.SIGTERM) -> Ended:
-        """Ends it by a signal."""
+    def stop(self, signal_number: signal.Signals = signal.SIGTERM) -> Ended:
+        """Send a signal and wait for the daemon to exit."""
         assert self.process is not None
-        self.process.send_signal(by)
+        self.process.send_signal(signal_number)
         return self.ended(STOP_S_MAX)
 
     def ended(self, timeout_s: float = START_S_MAX) -> Ended:
-        """Waits until it ends by itself, and returns its exit code and output."""
+        """Wait for the daemon to exit, and return its exit code and output."""
         assert self.process is not None
         code = self.process.wait(timeout_s)
         return Ended(code, "", self._stderr.read_text(errors="replace"))
 
     def coterie(self, *arguments: str | Path) -> Ended:
-        """A command for this daemon."""
+        """Run a `coterie` command against this daemon."""
         return coterie(*arguments, socket=self.socket)
 
     def submit(self, file: Path) -> str:
-        """A run's id."""
-        ended = self.coterie("workflow", "submit", file, "--json", "--no-source")
-        assert ended.code == 0, ended.stderr
-        run: str = json.loads(ended.stdout)["run"]
+        """Submit a workflow file and return the run ID."""
+        result = self.coterie("workflow", "submit", file, "--json", "--no-source")
+        assert result.code == 0, result.stderr
+        run: str = json.loads(result.stdout)["run"]
         return run
 
-    def run_until(self, run: str, holds: Callable[[Document], bool], timeout_s: float = 30.0) -> Document:
-        """The run, once this daemon has heard of it and it is as it should be."""
+    def run_until(self, run: str, predicate: Callable[[Document], bool], timeout_s: float = 30.0) -> Document:
+        """Wait until this daemon knows the run and the run satisfies `predicate`. Return the run."""
 
-        def look() -> Document | None:
+        def fetch_run() -> Document | None:
             try:
                 return self.client.run(run)
-            except Refused as refused:
-                if refused.code != "not-found":
+            except Refused as error:
+                if error.code != "not-found":
                     raise
                 return None
 
-        seen: Document = until(look, lambda found: found is not None and holds(found), timeout_s)
-        return seen
+        result: Document = until(fetch_run, lambda document: document is not None and predicate(document), timeout_s)
+        return result
 
     def finished(self, run: str, timeout_s: float = 30.0) -> Document:
-        """The run, once it is over."""
-        return self.run_until(run, lambda it: it["status"] not in ("queued", "running"), timeout_s)
+        """Wait until the run has finished, and return it."""
+        return self.run_until(run, lambda document: document["status"] not in ("queued", "running"), timeout_s)
 
     def sound(self) -> None:
-        """`coterie store verify` finds nothing."""
-        ended = self.coterie("store", "verify")
-        assert ended.code == 0, ended.stdout + ended.stderr
+        """Assert that `coterie store verify` reports no problems."""
+        result = self.coterie("store", "verify")
+        assert result.code == 0, result.stdout + result.stderr
 
     def end(self) -> None:
-        """Kills the process, if it still runs."""
+        """Kill the process if it is still running, and wait for it."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
         if self.process is not None:
@@ -187,60 +186,62 @@ class Daemon:
 
 
 class Three:
-    """A founder and two who joined it; all of them work."""
+    """A founder and two other members, all of which run jobs."""
 
-    def __init__(self, folder: Path, **settings: object) -> None:
-        found(folder / "one", "three")
+    def __init__(self, directory: Path, **settings: object) -> None:
+        found(directory / "one", "three")
         self._settings = settings
-        self.daemons = [Daemon(folder / "one", settings=settings)]
+        self.daemons = [Daemon(directory / "one", settings=settings)]
         try:
-            self._start(folder)
+            self._start(directory)
         except BaseException:
             self.end()
             raise
 
-    def _start(self, folder: Path) -> None:
+    def _start(self, directory: Path) -> None:
         self.first.start().ready()
         for name in ("two", "three"):
             token = self.first.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
-            join(folder / name, token, name, (), 2)
-            self.daemons.append(Daemon(folder / name, settings=self._settings).start())
+            join(directory / name, token, name, (), 2)
+            self.daemons.append(Daemon(directory / name, settings=self._settings).start())
         for daemon in self.daemons:
             daemon.ready()
         for daemon in self.daemons:
-            until(daemon.client.status, lambda it: it["connected"] == 2, START_S_MAX)
+            until(daemon.client.status, lambda document: document["connected"] == 2, START_S_MAX)
 
     @property
     def first(self) -> Daemon:
-        """The founder."""
         return self.daemons[0]
 
     def holder(self, run: Document, job: str) -> Daemon:
-        """Finds the daemon that runs a job, or ran it."""
-        peer = next(each["peer"] for each in run["jobs"] if each["id"] == job)
+        """Return the daemon that is running or ran a job."""
+        peer = next(entry["peer"] for entry in run["jobs"] if entry["id"] == job)
         return next(daemon for daemon in self.daemons if daemon.client.status()["peer"] == peer)
 
     def end(self) -> None:
-        """Ends all daemons."""
+        """Kill all daemons."""
         for daemon in self.daemons:
             daemon.end()
 
 
 @contextmanager
-def daemons(*all_of_them: Daemon) -> Generator[None]:
-    """Daemons that are gone afterwards."""
+def daemons(*processes: Daemon) -> Generator[None]:
+    """Kill the daemons when the context exits."""
     try:
         yield
     finally:
-        for each in all_of_them:
-            each.end()
+        for process in processes:
+            process.end()
 
 
-def until(look: Callable[[], Any], holds: Callable[[Any], bool], timeout_s: float) -> Any:
-    """Calls `look` until its result `holds`, and returns that: other processes have no other way to tell us."""
-    limit = time.monotonic() + timeout_s
-    while not holds(seen := look()):
-        if time.monotonic() > limit:
-            pytest.fail(f"after {timeout_s:g} s still: {seen}")
+def until(fetch: Callable[[], Any], predicate: Callable[[Any], bool], timeout_s: float) -> Any:
+    """Call `fetch` until its result satisfies `predicate`, and return that result.
+
+    Polling is necessary because the state is in another process.
+    """
+    deadline = time.monotonic() + timeout_s
+    while not predicate(value := fetch()):
+        if time.monotonic() > deadline:
+            pytest.fail(f"timed out after {timeout_s:g} s; last value: {value}")
         time.sleep(LOOK_S)
-    return seen
+    return value

@@ -1,4 +1,4 @@
-"""Drives the state machine of one execution by the names of its steps."""
+"""Drives the state machine of an execution by step name."""
 
 from collections.abc import Iterable, Mapping
 
@@ -12,7 +12,7 @@ NOW_MS = 1_000
 
 
 class Play:
-    """Drives a machine by names. Effects come as `Ready a`, and only when asked for."""
+    """Drives an `ExecutionMachine` by step name. Each action returns the new effects as strings such as `Ready a`."""
 
     def __init__(self, machine: ExecutionMachine, graph: StepGraph) -> None:
         self.machine = machine
@@ -21,7 +21,7 @@ class Play:
         self.now_ms = NOW_MS
 
     def at(self, name: str) -> int:
-        """The position of `a`, or of `a[1][0]`."""
+        """Return the position of a step such as `a` or `a[1][0]`."""
         id_, *indices = name.replace("]", "").split("[")
         position = self.graph.position[id_]
         for index in indices:
@@ -33,15 +33,15 @@ class Play:
         return self.effects()
 
     def effects(self) -> list[str]:
-        told: list[str] = []
+        descriptions: list[str] = []
         for effect in self.machine.take_effects():
-            what = effect.state if isinstance(effect, Ended) else self.machine.name(effect.position)
-            told.append(f"{type(effect).__name__} {what}")
+            subject = effect.state if isinstance(effect, Ended) else self.machine.name(effect.position)
+            descriptions.append(f"{type(effect).__name__} {subject}")
         self.keep()
-        return told
+        return descriptions
 
     def keep(self) -> None:
-        """Writes the rows that changed, as the driver does before it acts."""
+        """Save the changed rows, as the real driver does before it executes effects."""
         for position in self.machine.take_changed():
             row = self.machine.row(position)
             if row.state in ("completed", "failed", "skipped", "cancelled"):
@@ -88,10 +88,10 @@ class Play:
         return self.machine.state(self.at(name))
 
     def states(self) -> str:
-        """The first letters of the states of all steps, `k` for skipped and `x` for cancelled."""
+        """Return the first letter of each step's state, with `k` for skipped, `x` for cancelled and `R` for ready."""
         letters = {"skipped": "k", "cancelled": "x", "ready": "R"}
         count = sum(self.machine.counts().values())
-        return "".join(letters.get(state := self.machine.state(place), state[0]) for place in range(count))
+        return "".join(letters.get(state := self.machine.state(position), state[0]) for position in range(count))
 
     def run_state(self) -> RunState:
         return self.machine.run_state
@@ -114,25 +114,25 @@ def graph_of(
     children: Mapping[str, Children] | None = None,
     groups: Mapping[str, StepGroup] | None = None,
 ) -> StepGraph:
-    """`a b:a c:a,b` are three steps, of which b needs a; `x@g` is of group g."""
+    """Build a graph. `a b:a c:a,b` defines three steps, where b needs a and c needs both. `x@g` puts x in group g."""
     ids: list[str] = []
     needs: list[tuple[str, ...]] = []
-    group_of: list[int] = []
+    group_indexes: list[int] = []
     names = list(groups or {})
     for step in steps.split():
         id_, _, needed = step.partition(":")
         id_, _, group = id_.partition("@")
         ids.append(id_)
         needs.append(tuple(filter(None, needed.split(","))))
-        group_of.append(names.index(group) if group else -1)
+        group_indexes.append(names.index(group) if group else -1)
     return StepGraph(
         ids,
         needs,
         [(merge or {}).get(id_, "none-failed") for id_ in ids],
-        {ids.index(id_): found for id_, found in (arms or {}).items()},
-        group_of if groups else None,
+        {ids.index(id_): value for id_, value in (arms or {}).items()},
+        group_indexes if groups else None,
         tuple((groups or {}).values()),
-        {ids.index(id_): found for id_, found in (children or {}).items()},
+        {ids.index(id_): value for id_, value in (children or {}).items()},
     )
 
 
@@ -150,7 +150,7 @@ def play_of(
 
 
 def restarted(
-    play: Play,
+    driver: Play,
     *,
     fail_fast: bool = False,
     paused: bool = False,
@@ -158,18 +158,18 @@ def restarted(
     undoable: str = "",
     expansions: Iterable[str] = (),
 ) -> Play:
-    """Restores the execution from the rows that were written, as after a restart."""
+    """Restore the execution from the saved rows, as after a restart."""
     machine = ExecutionMachine.restore(
-        play.graph,
-        play.rows.values(),
-        play.now_ms,
+        driver.graph,
+        driver.rows.values(),
+        driver.now_ms,
         fail_fast=fail_fast,
         paused=paused,
         cancelled=cancelled,
-        expansions={play.at(name): play.machine.expansion(play.at(name)) for name in expansions},
-        compensable=[play.graph.position[id_] for id_ in undoable.split()],
+        expansions={driver.at(name): driver.machine.expansion(driver.at(name)) for name in expansions},
+        compensable=[driver.graph.position[id_] for id_ in undoable.split()],
     )
-    after = Play(machine, play.graph)
-    after.rows = dict(play.rows)
-    after.now_ms = play.now_ms
-    return after
+    restored = Play(machine, driver.graph)
+    restored.rows = dict(driver.rows)
+    restored.now_ms = driver.now_ms
+    return restored

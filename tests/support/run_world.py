@@ -1,4 +1,4 @@
-"""Random executions: what becomes of every step, a slow model of that, and a driver that checks every promise."""
+"""Random executions, a reference model of their outcomes, and a driver that checks the state machine's invariants."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -22,7 +22,7 @@ ROUNDS_MAX = 2_000
 
 @dataclass
 class Fate:
-    """The fate of a step when it runs: after some failed tries, at once or by way of children."""
+    """The scripted behavior of a step: it fails some attempts, then either finishes or expands into children."""
 
     end: End
     arm: str
@@ -33,7 +33,7 @@ class Fate:
 
 @dataclass
 class Plan:
-    """A graph and what becomes of its steps."""
+    """A graph and the scripted behavior of its steps."""
 
     graph: StepGraph
     fates: list[Fate]
@@ -41,26 +41,26 @@ class Plan:
 
 
 def fate_of(random: Random, depth: int = 0) -> Fate:
-    fate = Fate(random.choice(ENDS), random.choice(ARMS), random.choice((0, 0, 1, 2)))
+    script = Fate(random.choice(ENDS), random.choice(ARMS), random.choice((0, 0, 1, 2)))
     if depth < 2 and random.random() < 0.25:
-        fate.is_map = True
-        fate.children = [fate_of(random, depth + 1) for _ in range(random.randrange(4))]
-    return fate
+        script.is_map = True
+        script.children = [fate_of(random, depth + 1) for _ in range(random.randrange(4))]
+    return script
 
 
 def plan_of(random: Random) -> Plan:
-    """Up to ten steps, in no particular order, with every merge rule, arms, groups and limited maps."""
+    """Generate up to ten steps in random order, with all merge rules, branches, groups and limited maps."""
     count = random.randrange(1, 11)
     order = list(range(count))
     random.shuffle(order)  # order[k] needs only steps among order[:k]
     needs: list[tuple[str, ...]] = [()] * count
-    for place, node in enumerate(order):
-        found = random.sample(order[:place], min(place, random.choice((0, 1, 1, 2, 3))))
-        needs[node] = tuple(map(str, found))
-    arms = {
-        node: {random.choice(named): random.choice(ARMS)}
-        for node, named in enumerate(needs)
-        if named and random.random() < 0.2
+    for index, node in enumerate(order):
+        dependencies = random.sample(order[:index], min(index, random.choice((0, 1, 1, 2, 3))))
+        needs[node] = tuple(map(str, dependencies))
+    branches = {
+        node: {random.choice(need_names): random.choice(ARMS)}
+        for node, need_names in enumerate(needs)
+        if need_names and random.random() < 0.2
     }
     limits = [StepGroup(random.randrange(3)) for _ in range(2)]
     inner = Children(StepGroup(random.randrange(3)))
@@ -68,7 +68,7 @@ def plan_of(random: Random) -> Plan:
         map(str, range(count)),
         needs,
         [random.choice(MERGES) for _ in range(count)],
-        arms,
+        branches,
         [random.choice((-1, 0, 1)) for _ in range(count)] if random.random() < 0.5 else None,
         limits,
         {node: Children(StepGroup(random.randrange(3)), random.random() < 0.5, inner) for node in range(count)},
@@ -77,71 +77,73 @@ def plan_of(random: Random) -> Plan:
     return Plan(graph, [fate_of(random) for _ in range(count)], compensable)
 
 
-# --- the slow model ---
+# --- reference model ---
 
 
-def expected(plan: Plan) -> list[StepState]:
-    """Works out the end of every step of the plan, one after another."""
-    graph = plan.graph
-    come_to: dict[int, End] = {}
-    arm: dict[int, str] = {}
-    while len(come_to) < len(graph.ids):
-        for node, fate in enumerate(plan.fates):
-            if node in come_to or not all(need in come_to for need in graph.needs[node]):
+def expected(scenario: Plan) -> list[StepState]:
+    """Compute the final state of each step sequentially."""
+    graph = scenario.graph
+    outcome_by_node: dict[int, End] = {}
+    branch_by_node: dict[int, str] = {}
+    while len(outcome_by_node) < len(graph.ids):
+        for node, script in enumerate(scenario.fates):
+            if node in outcome_by_node or not all(need in outcome_by_node for need in graph.needs[node]):
                 continue
-            ends: list[End] = [come_to[need] for need in graph.needs[node]]
-            if runs(graph.merge[node], ends) and all(arm.get(need) == name for need, name in graph.arms.get(node, ())):
-                come_to[node] = end_of(fate)
-                if come_to[node] == "completed":
-                    arm[node] = fate.arm
+            outcomes: list[End] = [outcome_by_node[need] for need in graph.needs[node]]
+            if runs(graph.merge[node], outcomes) and all(
+                branch_by_node.get(need) == name for need, name in graph.arms.get(node, ())
+            ):
+                outcome_by_node[node] = end_of(script)
+                if outcome_by_node[node] == "completed":
+                    branch_by_node[node] = script.arm
             else:
-                come_to[node] = "skipped"
+                outcome_by_node[node] = "skipped"
     states: dict[End, StepState] = {"completed": "completed", "skipped": "skipped", "cancelled": "cancelled"}
-    return [states.get(come_to[node], "failed") for node in range(len(graph.ids))]
+    return [states.get(outcome_by_node[node], "failed") for node in range(len(graph.ids))]
 
 
-def runs(merge: Merge, ends: Sequence[End]) -> bool:
-    if not ends or merge == "ended":
+def runs(merge: Merge, outcomes: Sequence[End]) -> bool:
+    if not outcomes or merge == "ended":
         return True
-    good = [end in ("completed", "tolerated") for end in ends]
+    succeeded = [outcome in ("completed", "tolerated") for outcome in outcomes]
     if merge == "all":
-        return all(good)
+        return all(succeeded)
     if merge in ("any", "first"):
-        return any(good)
-    return any(good) and "failed" not in ends and "cancelled" not in ends
+        return any(succeeded)
+    return any(succeeded) and "failed" not in outcomes and "cancelled" not in outcomes
 
 
-def end_of(fate: Fate) -> End:
-    if not fate.is_map or fate.end == "skipped":
-        return fate.end
-    good = all(end_of(child) in ("completed", "tolerated") for child in fate.children)
-    return "completed" if good else "tolerated" if fate.end == "tolerated" else "failed"
+def end_of(script: Fate) -> End:
+    if not script.is_map or script.end == "skipped":
+        return script.end
+    all_succeeded = all(end_of(child) in ("completed", "tolerated") for child in script.children)
+    return "completed" if all_succeeded else "tolerated" if script.end == "tolerated" else "failed"
 
 
-# --- the driver's part ---
+# --- driver ---
 
 
 class World:
-    """Drives a machine at random, keeps what is to be kept, and checks every promise on the way."""
+    """Drives a machine randomly, saves its rows, and checks the invariants after each action."""
 
-    def __init__(self, plan: Plan, random: Random, fail_fast: bool = False) -> None:
-        self.plan = plan
+    def __init__(self, scenario: Plan, random: Random, fail_fast: bool = False) -> None:
+        self.plan = scenario
         self.random = random
         self.fail_fast = fail_fast
         self.now_ms = 1_000
         self.rows: dict[int, StepRow] = {}
         self.expansions: dict[int, tuple[int, int]] = {}
-        self.fates: dict[int, Fate] = dict(enumerate(plan.fates))
+        self.fates: dict[int, Fate] = dict(enumerate(scenario.fates))
         self.parent: dict[int, int] = {}
         self.tried: Counter[int] = Counter()
         self.cancelled = False
-        self.machine = ExecutionMachine(plan.graph, fail_fast, plan.compensable)
+        self.machine = ExecutionMachine(scenario.graph, fail_fast, scenario.compensable)
         self._forget()
         self.machine.begin(self.now_ms)
         self.settle()
 
     def _forget(self) -> None:
-        """Drops all that lives only as long as the engine."""
+        """Reset the state that is lost when the engine restarts."""
         self.told: set[int] = set()
         self.running: set[int] = set()
         self.stopping: set[int] = set()
@@ -150,9 +152,9 @@ class World:
         self.ended: str | None = None
 
     def restart(self) -> None:
-        """The engine dies and comes back. What was paused is not any more."""
+        """Simulate a crash and restart of the engine. A paused execution resumes."""
         before = self.states()
-        kept = {position for position, state in before.items() if state in STEP_ENDED}
+        finished = {position for position, state in before.items() if state in STEP_ENDED}
         self.machine = ExecutionMachine.restore(
             self.plan.graph,
             list(self.rows.values()),
@@ -165,13 +167,13 @@ class World:
         self._forget()
         self.machine.begin(self.now_ms)
         self.settle()
-        assert all(self.machine.state(position) == before[position] for position in kept)
+        assert all(self.machine.state(position) == before[position] for position in finished)
 
     def states(self) -> dict[int, StepState]:
         return {position: self.machine.state(position) for position in self.fates}
 
     def settle(self) -> None:
-        """Takes effects and rows, and checks that they make sense."""
+        """Consume and validate the effects, and save the changed rows."""
         for effect in self.machine.take_effects():
             match effect:
                 case Ready(position):
@@ -198,9 +200,9 @@ class World:
         for position in self.machine.take_changed():
             row = self.machine.row(position)
             if row.state in STEP_ENDED:
-                before = self.rows.get(position)
-                kept = before is not None and before.state == row.state and row.compensation
-                row.ended_ms = before.ended_ms if before is not None and kept else self.now_ms
+                old_row = self.rows.get(position)
+                is_compensation_update = old_row is not None and old_row.state == row.state and row.compensation
+                row.ended_ms = old_row.ended_ms if old_row is not None and is_compensation_update else self.now_ms
             self.rows[position] = row
         self.check()
 
@@ -210,11 +212,11 @@ class World:
             states.values()
         )
         assert self.told == {position for position, state in states.items() if state == "ready"}
-        alive = {position for position, state in states.items() if state == "running"}
-        assert self.running == alive - set(self.expansions)
+        running = {position for position, state in states.items() if state == "running"}
+        assert self.running == running - set(self.expansions)
         for group, members in self.groups():
             if group.max_concurrent:
-                assert len((self.told | alive) & set(members)) <= group.max_concurrent
+                assert len((self.told | running) & set(members)) <= group.max_concurrent
         for position, state in states.items():
             if state in STEP_ENDED:
                 row = self.rows[position]
@@ -227,25 +229,27 @@ class World:
             self.check_outcome(states)
         elif self.machine.run_state != "paused":
             due_ms = self.machine.next_due_ms()
-            going = self.told | self.running | self.gather
-            assert going or due_ms is not None or self.undoing is not None, "nothing can ever happen any more"
+            active = self.told | self.running | self.gather
+            assert active or due_ms is not None or self.undoing is not None, "the execution is deadlocked"
 
     def check_outcome(self, states: dict[int, StepState]) -> None:
         size = len(self.plan.graph.ids)
-        bad = {state for position, state in states.items() if position < size and not self.rows[position].tolerated}
+        untolerated_states = {
+            state for position, state in states.items() if position < size and not self.rows[position].tolerated
+        }
         match self.ended:
             case "completed":
-                assert not bad & {"failed", "cancelled"}
+                assert not untolerated_states & {"failed", "cancelled"}
             case "failed":
-                assert "failed" in bad
+                assert "failed" in untolerated_states
             case _:
-                assert self.cancelled or "cancelled" in bad
+                assert self.cancelled or "cancelled" in untolerated_states
 
     def groups(self) -> Iterator[tuple[StepGroup, Sequence[int]]]:
         graph = self.plan.graph
         if graph.group_of is not None:
             for index, group in enumerate(graph.groups):
-                yield group, [place for place, its in enumerate(graph.group_of) if its == index]
+                yield group, [position for position, group_index in enumerate(graph.group_of) if group_index == index]
         for owner in self.expansions:
             yield self.rule(owner).group, self.children(owner)
 
@@ -258,10 +262,10 @@ class World:
         first, count = self.machine.expansion(owner)
         return range(first, first + count)
 
-    # --- what happens ---
+    # --- events ---
 
     def step(self) -> None:
-        """Lets one thing happen that can happen."""
+        """Apply one randomly chosen event that is currently possible."""
         self.now_ms += self.random.randrange(3)
         choices: list[str] = (
             ["start"] * bool(self.told) + ["land"] * bool(self.running) + ["gather"] * bool(self.gather)
@@ -291,42 +295,42 @@ class World:
         self.running.add(position)
 
     def land(self, position: int) -> None:
-        """The attempt ends."""
-        fate = self.fates[position]
+        """Finish the step's current attempt."""
+        script = self.fates[position]
         self.running.remove(position)
         if position in self.stopping and self.random.random() < 0.7:
             self.stopping.remove(position)
             self.machine.cancelled(position, self.now_ms)
             return
         self.stopping.discard(position)
-        if self.tried[position] < fate.tries:
+        if self.tried[position] < script.tries:
             self.tried[position] += 1
             self.machine.retry_at(position, self.now_ms + self.random.randrange(5), self.now_ms, reason="refused")
-        elif fate.is_map:
-            self.expand(position, fate)
+        elif script.is_map:
+            self.expand(position, script)
         else:
-            self.finish(position, fate.end)
+            self.finish(position, script.end)
 
-    def expand(self, position: int, fate: Fate) -> None:
-        first = self.machine.expanded(position, len(fate.children), self.now_ms)
-        self.expansions[position] = (first, len(fate.children))
-        for index, child in enumerate(fate.children):
+    def expand(self, position: int, script: Fate) -> None:
+        first = self.machine.expanded(position, len(script.children), self.now_ms)
+        self.expansions[position] = (first, len(script.children))
+        for index, child in enumerate(script.children):
             self.fates[first + index] = child
             self.parent[first + index] = position
 
     def gathered(self, position: int) -> None:
         self.gather.remove(position)
-        good = all(self.machine.succeeded(child) for child in self.children(position))
-        bad: End = "tolerated" if self.fates[position].end == "tolerated" else "failed"
-        self.finish(position, "completed" if good else bad)
+        all_succeeded = all(self.machine.succeeded(child) for child in self.children(position))
+        failure: End = "tolerated" if self.fates[position].end == "tolerated" else "failed"
+        self.finish(position, "completed" if all_succeeded else failure)
 
-    def finish(self, position: int, end: End) -> None:
-        match end:
+    def finish(self, position: int, outcome: End) -> None:
+        match outcome:
             case "completed":
-                arm = self.fates[position].arm if position < len(self.plan.graph.ids) else None
-                self.machine.completed(position, self.now_ms, arm=arm)
+                branch = self.fates[position].arm if position < len(self.plan.graph.ids) else None
+                self.machine.completed(position, self.now_ms, arm=branch)
             case "failed" | "tolerated":
-                self.machine.failed(position, "boom", self.now_ms, tolerated=end == "tolerated")
+                self.machine.failed(position, "boom", self.now_ms, tolerated=outcome == "tolerated")
             case _:
                 self.machine.cancelled(position, self.now_ms, reason="went away")
 
@@ -338,9 +342,9 @@ class World:
             if self.ended is not None:
                 return
             self.step()
-        raise AssertionError("it does not end")
+        raise AssertionError(f"the execution did not finish within {ROUNDS_MAX} rounds")
 
-    # --- what people do ---
+    # --- user commands ---
 
     def command(self) -> None:
         position = self.random.choice([None, *self.fates])
@@ -367,7 +371,7 @@ class World:
         self.settle()
 
     def mend(self, position: int | None) -> None:
-        """Perhaps what failed will do better now."""
-        for place in self.fates if position is None else [position]:
+        """Randomly change scripts so that a retry succeeds."""
+        for index in self.fates if position is None else [position]:
             if self.random.random() < 0.5:
-                self.fates[place].end = "completed"
+                self.fates[index].end = "completed"

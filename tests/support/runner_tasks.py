@@ -1,4 +1,4 @@
-"""Tasks that are made from workflow text, and a log in memory, for tests of the runner."""
+"""A runner harness that builds tasks from workflow text, and an in-memory log."""
 
 import os
 import time
@@ -27,18 +27,18 @@ from coterie_protocols.workflow.plan import plan_workflow
 RUN = RunId("bafyreirun")
 CLAIM = Cid("bafyreiclaim")
 WAIT_S_MAX = 60.0
-"""Ends what hangs: on a busy machine a process may take ten seconds to import the runner."""
+"""The timeout for hung tests. On a busy machine, a process may take ten seconds to import the runner."""
 
 QUICK = Grace(interrupt_s=0.2, terminate_s=0.2, drain_s=0.2)
 
 
 def wall_ms() -> int:
-    """Unix milliseconds."""
+    """Return the Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 class ListLog:
-    """A log in memory (ports.tasks.LogWriter) that can be waited for."""
+    """An in-memory `LogWriter` that tests can wait on."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -46,34 +46,34 @@ class ListLog:
 
     def line(self, text: str) -> None:
         self.lines.extend(text.split("\n"))
-        for wanted, event in self._waiting.items():
-            if wanted in text:
+        for expected, event in self._waiting.items():
+            if expected in text:
                 event.set()
 
     @property
     def text(self) -> str:
         return "\n".join(self.lines)
 
-    async def holds(self, wanted: str) -> None:
-        """Returns once a line holds `wanted`."""
-        if not any(wanted in line for line in self.lines):
-            event = self._waiting.setdefault(wanted, trio.Event())
+    async def holds(self, expected: str) -> None:
+        """Wait until a line contains `expected`."""
+        if not any(expected in line for line in self.lines):
+            event = self._waiting.setdefault(expected, trio.Event())
             with trio.fail_after(WAIT_S_MAX):
                 await event.wait()
 
 
 class Bench:
-    """A runner in a temporary folder."""
+    """A runner in a temporary directory."""
 
-    def __init__(self, folder: Path, settings: RunnerSettings | None = None) -> None:
-        self.folder = folder
-        self.blobs = FileBlobs(folder / "blobs", 10**8)
+    def __init__(self, directory: Path, settings: RunnerSettings | None = None) -> None:
+        self.folder = directory
+        self.blobs = FileBlobs(directory / "blobs", 10**8)
         self.store = BlobArtifactStore(self.blobs, RUN)
         self.log = ListLog()
         self.reported: list[str] = []
         if settings is None:
             settings = RunnerSettings(name="here", env=passed_environment(os.environ), grace=QUICK)
-        self.work = folder / "work"
+        self.work = directory / "work"
         self.work.mkdir(exist_ok=True)
         self.runner = LocalRunner(self.work, self.blobs, settings, wall_ms)
 
@@ -91,7 +91,7 @@ class Bench:
         files: Mapping[str, str] | None = None,
         attempt: int = 1,
     ) -> StartTask:
-        """A task of a workflow; by default its first job."""
+        """Build a task of the workflow, by default for its first job."""
         plan = plan_workflow("test.yml", workflow, event="push")
         git = {"sha": "a" * 40, "ref": "refs/heads/main", "ref_name": "main", "repository": "me/it", "actor": "me"}
         submission = Submission(plan, "push", payload or {}, inputs or {}, git, files or {})
@@ -114,7 +114,7 @@ class Bench:
         )
 
     def tree(self, files: Mapping[str, str]) -> Cid:
-        """A source tree of these files, by path."""
+        """Store a source tree with these files, keyed by path, and return its CID."""
         root = self.folder / f"tree-{len(list(self.folder.glob('tree-*')))}"
         for name, text in files.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -123,38 +123,38 @@ class Bench:
         return self.blobs.put_file(self.folder / "packed.tar")
 
     async def run_with(self, files: Mapping[str, str], steps: str, job: str = "") -> TaskResult:
-        """Runs one job made of these steps, after a checkout of these files."""
+        """Run a job that checks out these files and then runs these steps."""
         steps = "- uses: actions/checkout@v5\n" + steps.strip("\n")
         return await self.run(self.task(one_job(steps, job=job), source=self.tree(files)))
 
     async def run(self, task: StartTask, seconds: float = 20) -> TaskResult:
-        """Runs a task, with its output in `log`."""
+        """Run a task, writing its output to `log`."""
         with trio.fail_after(seconds):
             return await self.runner.run(task, self.log, self.reported.append, self.store)
 
-    async def run_steps(self, steps: str, **given: Status) -> TaskResult:
-        """Runs one job made of these steps, written as YAML at the left margin."""
+    async def run_steps(self, steps: str, **statuses: Status) -> TaskResult:
+        """Run a job with these steps, written as unindented YAML."""
         return await self.run(self.task(one_job(steps)))
 
 
 def one_job(steps: str, head: str = "", job: str = "") -> str:
-    """A workflow of one job `it` with these steps; `head` and `job` are more keys of the file and the job."""
+    """Return a workflow whose only job, `it`, has these steps. `head` and `job` add top-level and job-level keys."""
     top = f"on: push\n{head.strip()}\njobs:\n  it:\n    runs-on: any\n"
     return top + indent(job.strip("\n") + "\n", "    ") + "    steps:\n" + indent(steps.strip("\n"), "      ")
 
 
 async def number_in(path: Path) -> int:
-    """The number that a step writes to a file, once it is there."""
+    """Wait until a step has written a number to the file, and return the number."""
     file = trio.Path(path)
     with trio.fail_after(WAIT_S_MAX):
-        # A file that another process writes gives no event that is worth the code to wait for it.
+        # Polling is simpler than watching for writes by another process.
         while not await file.exists() or not (await file.read_text()).strip():  # noqa: ASYNC110
             await trio.sleep(0.01)
         return int(await file.read_text())
 
 
 def alive(pid: int) -> bool:
-    """Does the process run? A zombie does not."""
+    """Return whether the process exists and is not a zombie."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -162,7 +162,6 @@ def alive(pid: int) -> bool:
 
 
 async def gone(pid: int) -> None:
-    """Returns once the process has ended."""
     with trio.fail_after(WAIT_S_MAX):
         while alive(pid):  # noqa: ASYNC110
             await trio.sleep(0.01)

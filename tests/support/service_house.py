@@ -1,4 +1,4 @@
-"""A peer with its service, for tests of what its user sees."""
+"""A peer with its service, for testing user-visible behavior."""
 
 from pathlib import Path
 
@@ -33,22 +33,22 @@ BROKEN = "on: push\njobs: {build: {steps: 7}}\n"
 
 
 class House:
-    """A peer with its service; blobs and logs are real files."""
+    """A peer with its service. Blobs and logs are stored in real files."""
 
     def __init__(
         self,
         tmp_path: Path,
-        pen: Pen | None = None,
+        author: Pen | None = None,
         number: int = 1,
         slots: int = 1,
         labels: tuple[str, ...] = ("ubuntu-latest",),
     ) -> None:
         blobs = KeptBlobs(tmp_path / "blobs", 10_000_000)
         logs = FileLogs(tmp_path / "logs", 1_000_000, unix_ms)
-        self.home = Home(pen, number, slots=slots, labels=labels, blobs=blobs, logs=logs)
+        self.home = Home(author, number, slots=slots, labels=labels, blobs=blobs, logs=logs)
         self.blobs, self.logs, self.stopping = blobs, logs, trio.Event()
-        values = KeptValues.below(tmp_path, unix_ms)
-        self.submitter = Submitter(self.home.replica, blobs, values, ActionSources(), tmp_path / "called")
+        secret_store = KeptValues.below(tmp_path, unix_ms)
+        self.submitter = Submitter(self.home.replica, blobs, secret_store, ActionSources(), tmp_path / "called")
         self.service = Service(
             key=self.home.key,
             name="home",
@@ -59,7 +59,7 @@ class House:
             blobs=blobs,
             logs_here=logs,
             copies=self.home.copies,
-            values=values,
+            values=secret_store,
             submitter=self.submitter,
             stopping=self.stopping,
             started_at=0.0,
@@ -70,7 +70,7 @@ class House:
             return b"".join([chunk async for chunk in chunks])
 
     async def until(self, run: str, status: str) -> RunView:
-        """The run, once it has that status."""
+        """Wait until the run has this status, and return it."""
         with self.service.changes() as changes:
             while (view := self.service.run(run)).status != status:
                 await anext(changes)
@@ -78,7 +78,7 @@ class House:
 
 
 def shared(tmp_path: Path, slots: int = 0) -> tuple[Pen, House]:
-    """A coterie of two, of which this peer runs nothing."""
-    pen = Pen()
-    pen.join(2)
-    return pen, House(tmp_path, pen, slots=slots)
+    """Return the history of a two-member coterie and a harness for its founder, which has no slots by default."""
+    author = Pen()
+    author.join(2)
+    return author, House(tmp_path, author, slots=slots)

@@ -1,4 +1,4 @@
-"""A peer with scripted surroundings: the real core and shell, a network that only records, a runner that obeys."""
+"""A harness that runs a real peer, both core and I/O shell, with a recording network and a scripted runner."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -38,16 +38,16 @@ Work = Callable[[StartTask, LogWriter, Callable[[str], None]], Awaitable[TaskRes
 
 @asynccontextmanager
 async def nobody_answers(peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """Fails as a fetch from a dead peer does."""
+    """Fail like a fetch from an offline peer."""
     raise Unreachable(f"{peer}: not connected")
     yield
 
 
 class NetworkDouble:
-    """Remembers what was sent, and to whom. `answer` is called for fetches."""
+    """Records sent messages and their recipients. Fetches are handled by `responder`."""
 
-    def __init__(self, me: PeerId) -> None:
-        self.peer_id = me
+    def __init__(self, peer_id: PeerId) -> None:
+        self.peer_id = peer_id
         self.reached: set[PeerId] = set()
         self.sent: list[tuple[PeerId | None, Message]] = []
         self.dropped: list[tuple[PeerId, str]] = []
@@ -58,51 +58,43 @@ class NetworkDouble:
         self.on_sent: Callable[[], None] = lambda: None
 
     def addresses(self) -> tuple[str, ...]:
-        """The address on loopback."""
         return ("/ip4/127.0.0.1/tcp/4001",)
 
     def connected(self) -> frozenset[PeerId]:
-        """The peers that the test put into `reached`."""
         return frozenset(self.reached)
 
     def broadcast(self, data: bytes) -> None:
-        """Records an announcement."""
         self._record(None, decode_announcement_untrusted(data))
 
     def use_aliases(self, aliases: Aliases) -> None:
-        """Changes nothing: there are no strangers."""
+        """Do nothing, because this fake has no non-members."""
 
     def post(self, peer: PeerId, data: bytes) -> bool:
-        """Records a frame."""
         self._record(peer, decode_frame_untrusted(data))
         return self.accepts
 
     async def send_on_each(self, peer: PeerId, data: bytes) -> None:
-        """Records a frame: there is one connection to each."""
+        """Do nothing."""
 
     async def send(self, peer: PeerId, data: bytes) -> bool:
-        """Records a frame."""
         await trio.lowlevel.checkpoint()
         return self.post(peer, data)
 
     def fetch(self, peer: PeerId, request: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Hands the request to `answer`."""
         self.fetches.append(peer)
         return self.answer(peer, request)
 
     def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
-        """Keeps the addresses."""
         self.contacts[peer] = tuple(addresses)
 
     async def dismiss(self, peer: PeerId, farewell: Sequence[bytes]) -> None:
-        """Records the frames, and that it is over."""
+        """Record the removal notice frames and the disconnect."""
         await trio.lowlevel.checkpoint()
         for data in farewell:
             self._record(peer, decode_frame_untrusted(data))
         self.dropped.append((peer, "dismissed"))
 
     def drop(self, peer: PeerId, reason: str) -> None:
-        """Records the reason."""
         self.dropped.append((peer, reason))
 
     def _record(self, peer: PeerId | None, message: Message) -> None:
@@ -110,15 +102,15 @@ class NetworkDouble:
         self.on_sent()
 
     def announcements(self) -> list[Announcement]:
-        """Lists the announcements that were broadcast."""
+        """Return the announcements that were broadcast."""
         return [message for peer, message in self.sent if isinstance(message, Announcement) and peer is None]
 
     def to(self, peer: PeerId) -> list[Message]:
-        """Lists the messages that were sent to one peer alone."""
+        """Return the messages that were sent directly to `peer`."""
         return [message for other, message in self.sent if other == peer]
 
     def shown(self) -> set[bytes]:
-        """Every event that anybody was shown, as bytes."""
+        """Return all encoded events that were sent to any peer."""
         return {data for _, message in self.sent for data in _events_in(message)}
 
 
@@ -128,7 +120,7 @@ def _events_in(message: Message) -> tuple[bytes, ...]:
 
 @dataclass(slots=True)
 class RunnerDouble:
-    """Runs a task by calling `work`; without one, a task waits until the test says how it ends."""
+    """Runs each task by calling `work`. If `work` is None, a task waits until the test calls `finish`."""
 
     work: Work | None = None
     cleans_up: bool = False
@@ -141,7 +133,6 @@ class RunnerDouble:
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """The port's one call."""
         self.started.append(task)
         self.stores[task.task] = store
         self._stir()
@@ -158,16 +149,16 @@ class RunnerDouble:
         return self.results[task.task]
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
-        """Says whether the task cleans up; none ends by itself."""
+        """Return `cleans_up`. An interrupt does not finish the task."""
         return self.cleans_up
 
     def end(self, task: str, result: TaskResult) -> None:
-        """Lets a task that waits end, or one that is still to come."""
+        """Set the result of a running or future task."""
         self.results[task] = result
         self._stir()
 
     async def begun(self, count: int) -> None:
-        """Returns once so many tasks have begun."""
+        """Wait until `count` tasks have started."""
         while len(self.started) < count:
             await self.news.wait()
 
@@ -177,7 +168,7 @@ class RunnerDouble:
 
 
 class WatchedStore(MemoryStore):
-    """A store that counts its commits and can be told what to do before each."""
+    """A store that records the size of each commit and calls `before_append` first."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -185,18 +176,17 @@ class WatchedStore(MemoryStore):
         self.before: Callable[[Sequence[Event]], None] = lambda events: None
 
     def append(self, events: Sequence[Event]) -> None:
-        """Counts, then takes the events."""
         self.before(events)
         super().append(events)
         self.commits.append(len(events))
 
 
 class Home:
-    """A peer (of key `number`) of the coterie that `pen` wrote, with all that surrounds it."""
+    """A peer with key `number` and its dependencies, in the coterie whose history `author` wrote."""
 
     def __init__(
         self,
-        pen: Pen | None = None,
+        author: Pen | None = None,
         number: int = 1,
         *,
         slots: int = 2,
@@ -208,7 +198,7 @@ class Home:
         logs: Logs | None = None,
         runner: Runner | None = None,
     ) -> None:
-        self.pen = pen or Pen()
+        self.pen = author or Pen()
         self.key = key(number)
         self.wall_ms = WALL_MS
         self.store = store or WatchedStore()
@@ -239,7 +229,7 @@ class Home:
 
     @asynccontextmanager
     async def up(self) -> AsyncGenerator[trio.Nursery]:
-        """The peer runs while the context stands."""
+        """Run the peer within the context."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.copies.run)
             nursery.start_soon(self.peer.run, self.network, self.copies)
@@ -248,24 +238,23 @@ class Home:
             nursery.cancel_scope.cancel()
 
     def stored(self) -> list[bytes]:
-        """The events that are durable."""
         return list(self.store.replay())
 
     def blob(self, data: bytes = b"plan") -> Cid:
-        """A blob that is here."""
+        """Store a blob locally and return its CID."""
         return self.blobs.put(data)
 
 
 def one_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The one error at the bottom of nested groups."""
+    """Return the only leaf exception of a nested exception group."""
     (error,) = leaves(group)
     return error
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The errors at the bottom of nested groups."""
+    """Yield the leaf exceptions of a nested exception group."""
     if isinstance(error, BaseExceptionGroup):
-        for each in cast("tuple[BaseException, ...]", error.exceptions):
-            yield from leaves(each)
+        for child in cast("tuple[BaseException, ...]", error.exceptions):
+            yield from leaves(child)
     else:
         yield error

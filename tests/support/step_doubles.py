@@ -1,4 +1,4 @@
-"""Doubles of an engine, for tests of step executors."""
+"""A harness with fake engine services, for testing step executors."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -20,27 +20,27 @@ T = TypeVar("T")
 
 
 def run(main: Callable[[], Awaitable[T]], backend: str) -> T:
-    """Runs a test's coroutine, never for longer than TIMEOUT_S."""
+    """Run a test's coroutine on a backend, failing after TIMEOUT_S."""
 
-    async def bounded() -> T:
+    async def run_bounded() -> T:
         with anyio.fail_after(TIMEOUT_S):
             return await main()
 
     try:
-        return anyio.run(bounded, backend=backend)
+        return anyio.run(run_bounded, backend=backend)
     except BaseExceptionGroup as group:
         raise _only(group) from None
 
 
 def _only(error: BaseException) -> BaseException:
-    """The error that a test's own task groups have wrapped."""
+    """Unwrap a single error from the exception groups of the test's task groups."""
     inner: tuple[BaseException, ...] = getattr(error, "exceptions", ())
     return _only(inner[0]) if len(inner) == 1 else error
 
 
 @dataclass
 class RunDouble:
-    """An execution in which the steps of `results` completed; `states` says otherwise of some."""
+    """An execution in which the steps in `results` have completed. `states` overrides the state of a step."""
 
     results: Mapping[str, Json] = field(default_factory=dict[str, Json])
     states: Mapping[str, StepState] = field(default_factory=dict[str, StepState])
@@ -70,7 +70,7 @@ def _raise(step: str) -> StepState:
 
 
 def context_of(run: RunDouble, step: str = "it", **changes: Any) -> ExecutionContext:
-    """The context of a step's first attempt."""
+    """Return the context for a step's first attempt."""
     values: dict[str, Any] = {
         "workflow_id": "flow",
         "execution_id": "ex-1",
@@ -87,7 +87,7 @@ def context_of(run: RunDouble, step: str = "it", **changes: Any) -> ExecutionCon
 
 
 class ServicesDouble:
-    """Does for one executor what an engine would; what it is asked for is on record."""
+    """Provides the engine's services to an executor and records the calls."""
 
     def __init__(self, resources: Resources) -> None:
         self.resources = resources
@@ -133,7 +133,7 @@ class ServicesDouble:
 
 @dataclass
 class Told:
-    """The lines and the progress that a step reported while it ran."""
+    """The log lines and progress messages that a step reported."""
 
     lines: list[str] = field(default_factory=list[str])
     progress: list[str] = field(default_factory=list[str])
@@ -141,51 +141,51 @@ class Told:
 
 @dataclass
 class Stage:
-    """Executes steps as an engine would: templates, configuration, executor."""
+    """Executes steps as the engine does: renders templates, validates the configuration and calls the executor."""
 
     services: ServicesDouble
     run: RunDouble = field(default_factory=RunDouble)
     told: Told = field(default_factory=Told)
 
     async def execute(self, type_: str, config: Mapping[str, Json], **context: Any) -> Json | Chosen | Expand:
-        """Makes an attempt of the step `it`, which needs all steps of the run."""
+        """Execute one attempt of step `it`, which needs all steps of the run."""
         run = RunDouble(self.run.results, self.run.states, {"it": tuple(self.run.results)})
-        known = context_of(run, **context)
+        step_context = context_of(run, **context)
         step = StepSpec("it", type_, needs=tuple(run.results), config=config)
         call = StepCall(
             step=step,
-            config=StepExecutorFactory.prepare(step, lambda: contexts(known, run.results)),
+            config=StepExecutorFactory.prepare(step, lambda: contexts(step_context, run.results)),
             results=run.results,
-            context=known,
-            attempt=known.attempt,
-            idempotency_key=known.idempotency_key,
+            context=step_context,
+            attempt=step_context.attempt,
+            idempotency_key=step_context.idempotency_key,
             log=self.told.lines.append,
             progress=self.told.progress.append,
         )
         return await self.executor(type_).execute(call)
 
     def executor(self, type_: str) -> Any:
-        """The one executor of that type."""
-        known: dict[str, Any] = self.__dict__.setdefault("executors", {})
-        if type_ not in known:
-            known[type_] = StepExecutorFactory.executor_class(type_)(self.services)
-        return known[type_]
+        """Return the cached executor for a step type."""
+        executors: dict[str, Any] = self.__dict__.setdefault("executors", {})
+        if type_ not in executors:
+            executors[type_] = StepExecutorFactory.executor_class(type_)(self.services)
+        return executors[type_]
 
 
 def on_stage(
-    play: Callable[[Stage], Awaitable[T]],
+    scenario: Callable[[Stage], Awaitable[T]],
     backend: str,
     settings: EngineSettings | None = None,
     results: Mapping[str, Json] | None = None,
 ) -> T:
-    """Calls `play` with a stage whose run has these results, and returns its result. Resources are closed."""
+    """Call `scenario` with a harness whose run has these results. Close the resources and return its result."""
 
     async def main() -> T:
-        played: list[T] = []
+        outcomes: list[T] = []
         async with anyio.create_task_group() as tasks:
             resources = Resources(tasks, settings or EngineSettings())
-            played.append(await play(Stage(ServicesDouble(resources), RunDouble(results or {}))))
+            outcomes.append(await scenario(Stage(ServicesDouble(resources), RunDouble(results or {}))))
             tasks.cancel_scope.cancel()
-        return played[0]
+        return outcomes[0]
 
     return run(main, backend)

@@ -1,4 +1,4 @@
-"""Tasks for workers that are made of a list, for tests of the commands."""
+"""An in-memory fake of the worker task service, for testing the task commands."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -31,7 +31,7 @@ RESIZE = TaskView(
 
 
 class TaskDouble:
-    """Keeps what it is asked for. `outcome` is how a task ends as soon as somebody waits for that."""
+    """Records requests. As soon as a client waits for an active task, the task finishes as `outcome`."""
 
     def __init__(self) -> None:
         self.held = {TASK: RESIZE}

@@ -14,14 +14,14 @@ REQUIRE_TOOLS_VARIABLE: Final = "REQUIRE_TEST_TOOLS"
 
 
 def report_missing_tool(reason: str) -> NoReturn:
-    """Skips the current test, or fails it if tools are required."""
+    """Skip the current test, or fail it if tools are required."""
     if os.environ.get(REQUIRE_TOOLS_VARIABLE):
         pytest.fail(f"{reason} ({REQUIRE_TOOLS_VARIABLE} is set, so the test cannot be skipped)", pytrace=False)
     pytest.skip(reason)
 
 
 def require_tool(*alternatives: str) -> str:
-    """Returns the path of the first of these programs that is installed.
+    """Return the path of the first of these programs that is installed.
 
     The marker `@pytest.mark.needs_tool(...)` calls this before the test's fixtures are set up.
     """

@@ -1,4 +1,4 @@
-"""Registered workflows and watched repositories that are made of lists, for tests of the commands."""
+"""An in-memory fake of registered workflows and watched repositories, for testing the trigger commands."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -64,7 +64,7 @@ APP = RepositoryView("/srv/app", "acme/app", ("main",), "main", 3, "2026-11-21T1
 
 
 class TriggerDouble:
-    """Keeps what it is asked for."""
+    """Stores registrations and watched repositories, and records requests."""
 
     def __init__(self) -> None:
         self.held = {"nightly": NIGHTLY}

@@ -1,4 +1,4 @@
-"""Scripts as users write them: each is a file, and a Python process runs it, beside a daemon or alone."""
+"""Runs user scripts from files in a separate Python process, with or without a daemon."""
 
 import json
 import subprocess
@@ -12,57 +12,56 @@ from support.real_daemon import Daemon, daemons, environment
 
 SCRIPTS_S_MAX = 300.0
 
-# One process for all scripts of a test file: what each costs is then its own work, not the start of Python.
+# One process runs all scripts of a test file, to pay for Python's startup only once.
 RUNNER = """
 import json, os, runpy, sys, traceback
-ended = {}
+errors = {}
 for name, path in json.load(sys.stdin).items():
     os.makedirs(f"{path}.d")
     os.chdir(f"{path}.d")
     try:
         runpy.run_path(path, run_name="__main__")
-        ended[name] = ""
+        errors[name] = ""
     except BaseException:
-        ended[name] = traceback.format_exc()
-print("\\n" + json.dumps(ended))
+        errors[name] = traceback.format_exc()
+print("\\n" + json.dumps(errors))
 """
 
 
-def run_scripts(scripts: Mapping[str, str], folder: Path, socket: Path) -> dict[str, str]:
-    """Runs every script in a folder of its own; returns by name what went wrong, empty where nothing did."""
-    folder.mkdir(parents=True)
+def run_scripts(scripts: Mapping[str, str], directory: Path, socket: Path) -> dict[str, str]:
+    """Run each script in a separate directory. Map each name to its traceback, or to an empty string on success."""
+    directory.mkdir(parents=True)
     paths = {}
     for number, (name, text) in enumerate(scripts.items()):
-        path = folder / f"script{number}.py"
+        path = directory / f"script{number}.py"
         path.write_text(text)
         paths[name] = str(path)
-    seen = {**environment(folder), "COTERIE_SOCKET": str(socket), "P2P_DATA_DIR": "state"}
-    done = subprocess.run(
+    env = {**environment(directory), "COTERIE_SOCKET": str(socket), "P2P_DATA_DIR": "state"}
+    process = subprocess.run(
         [sys.executable, "-c", RUNNER],
         input=json.dumps(paths),
         capture_output=True,
         text=True,
-        env=seen,
+        env=env,
         timeout=SCRIPTS_S_MAX,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    ended: dict[str, str] = json.loads(done.stdout.splitlines()[-1])
-    return ended
+    assert process.returncode == 0, process.stderr
+    errors: dict[str, str] = json.loads(process.stdout.splitlines()[-1])
+    return errors
 
 
 @contextmanager
-def quiet_daemon(folder: Path) -> Generator[Daemon]:
-    """A daemon that speaks to no other machine."""
-    found(folder / "one", "home")
-    quiet = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    daemon = Daemon(folder / "one", settings=quiet)
+def quiet_daemon(directory: Path) -> Generator[Daemon]:
+    """Run a daemon that contacts no other machine."""
+    found(directory / "one", "home")
+    settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
+    daemon = Daemon(directory / "one", settings=settings)
     with daemons(daemon):
         daemon.start().ready()
         yield daemon
 
 
-def run_beside_daemon(scripts: Mapping[str, str], folder: Path) -> dict[str, str]:
-    """Runs the scripts beside a daemon."""
-    with quiet_daemon(folder) as daemon:
-        return run_scripts(scripts, folder / "scripts", daemon.socket)
+def run_beside_daemon(scripts: Mapping[str, str], directory: Path) -> dict[str, str]:
+    with quiet_daemon(directory) as daemon:
+        return run_scripts(scripts, directory / "scripts", daemon.socket)

@@ -1,4 +1,4 @@
-"""A web server of a few lines, on a free port of the loopback, that answers as a test says."""
+"""A minimal HTTP server on a free loopback port, with responses scripted by the test."""
 
 import ssl
 from collections.abc import AsyncGenerator, Callable
@@ -14,7 +14,7 @@ from anyio.streams.tls import TLSListener
 
 @dataclass
 class Asked:
-    """One request. The names of headers are in lower case."""
+    """A received request. Header names are lowercase."""
 
     method: str
     target: str
@@ -24,7 +24,7 @@ class Asked:
 
 @dataclass
 class Reply:
-    """One answer, in pieces; `breaks_off` leaves out its end."""
+    """A chunked response. If `is_truncated` is set, the terminating chunk is omitted."""
 
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict[str, str])
@@ -34,7 +34,7 @@ class Reply:
 
 @dataclass
 class WebDouble:
-    """A web server that gives the test's answers, and keeps the requests."""
+    """Records requests and responds with the result of `handler`."""
 
     answer: Callable[[Asked], Reply]
     asked: list[Asked] = field(default_factory=list[Asked])
@@ -43,17 +43,17 @@ class WebDouble:
     async def serve(self, stream: ByteStream) -> None:
         async with stream:
             connection = h11.Connection(h11.SERVER)
-            asked = await _request(connection, stream)
-            if asked is None:
+            request = await _request(connection, stream)
+            if request is None:
                 return
-            self.asked.append(asked)
-            reply = self.answer(asked)
+            self.asked.append(request)
+            reply = self.answer(request)
             headers = {"Transfer-Encoding": "chunked", "Connection": "close", **reply.headers}
             await stream.send(_bytes(connection, h11.Response(status_code=reply.status, headers=list(headers.items()))))
-            if asked.method == "HEAD":
+            if request.method == "HEAD":
                 return
-            for piece in reply.pieces:
-                await stream.send(_bytes(connection, h11.Data(data=piece)))
+            for chunk in reply.pieces:
+                await stream.send(_bytes(connection, h11.Data(data=chunk)))
             if not reply.breaks_off:
                 await stream.send(_bytes(connection, h11.EndOfMessage()))
 
@@ -86,15 +86,15 @@ def _bytes(connection: h11.Connection, event: Any) -> bytes:
 
 @asynccontextmanager
 async def web_double(
-    answer: Callable[[Asked], Reply], tls: ssl.SSLContext | None = None, host: str = "127.0.0.1"
+    handler: Callable[[Asked], Reply], tls: ssl.SSLContext | None = None, host: str = "127.0.0.1"
 ) -> AsyncGenerator[WebDouble]:
-    """A server while the block runs; with `tls` by https."""
-    web = WebDouble(answer)
+    """Run the server within the context, over HTTPS if `tls` is given."""
+    web = WebDouble(handler)
     async with await anyio.create_tcp_listener(local_host=host) as listener, anyio.create_task_group() as tasks:
         port = listener.extra(anyio.abc.SocketAttribute.local_port)
-        shown = f"[{host}]" if ":" in host else host
-        web.url = f"{'https' if tls else 'http'}://{shown}:{port}"
-        serving = TLSListener(listener, tls, standard_compatible=False) if tls else listener
-        tasks.start_soon(serving.serve, web.serve)
+        url_host = f"[{host}]" if ":" in host else host
+        web.url = f"{'https' if tls else 'http'}://{url_host}:{port}"
+        server_listener = TLSListener(listener, tls, standard_compatible=False) if tls else listener
+        tasks.start_soon(server_listener.serve, web.serve)
         yield web
         tasks.cancel_scope.cancel()

@@ -1,6 +1,6 @@
-"""Runs a command as in a container that denies namespaces and Landlock: `python without_walls.py COMMAND...`.
+"""Runs a command with namespaces and Landlock denied, as in a restricted container.
 
-Sources: seccomp(2), and the BPF instructions of linux/filter.h.
+Usage: `python without_walls.py COMMAND...`. Sources: seccomp(2) and the BPF instructions in linux/filter.h.
 """
 
 import ctypes
@@ -23,14 +23,14 @@ class Program(ctypes.Structure):
 
 
 def deny(*calls: int) -> None:
-    """Answers these system calls of this process and its children with EPERM."""
+    """Make these system calls fail with EPERM in this process and its children."""
     jumps = [(JUMP_IF_EQUAL, len(calls) - index, 0, call) for index, call in enumerate(calls)]
     instructions = [(LOAD, 0, 0, 0), *jumps, (RETURN, 0, 0, ALLOW), (RETURN, 0, 0, EPERM)]
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in instructions))
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
     program = Program(len(instructions), ctypes.cast(code, ctypes.c_void_p))
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(NO_NEW_PRIVS, 1, 0, 0, 0) or libc.prctl(SET_SECCOMP, FILTER, ctypes.byref(program)):
-        raise OSError(ctypes.get_errno(), "this kernel takes no filter")
+        raise OSError(ctypes.get_errno(), "cannot install a seccomp filter")
 
 
 if __name__ == "__main__":

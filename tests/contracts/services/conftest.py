@@ -16,7 +16,7 @@ def is_fake(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture
 def history() -> Pen:
-    """The events that the real peer starts with. A peer without other members does not wait for them at startup."""
+    """The real peer's initial events. It is the only member, so it does not wait for other peers at startup."""
     return Pen()
 
 

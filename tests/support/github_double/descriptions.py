@@ -1,4 +1,4 @@
-"""Checks requests and answers by the published descriptions of the APIs, which `cut_descriptions` cuts to size."""
+"""Validates requests and responses against the published API descriptions, as trimmed by `trim_descriptions`."""
 
 import json
 import re
@@ -10,13 +10,13 @@ from jsonschema import Draft202012Validator
 
 FOLDER = Path(__file__).parent / "descriptions"
 WITH_SLASHES = ("path", "filepath", "ref")
-"""Parameters of paths that may hold several segments."""
+"""Path parameters that may contain slashes."""
 
 
 def matched(template: str, route: str) -> dict[str, str] | None:
-    """The parameters in `GET /repos/acme/app`, if it is of a template such as `GET /repos/{owner}/{repo}`."""
-    found = _pattern(template).fullmatch(route)
-    return found.groupdict() if found else None
+    """Return the parameters of a route such as `GET /repos/acme/app`, or None if it does not match the template."""
+    match = _pattern(template).fullmatch(route)
+    return match.groupdict() if match else None
 
 
 @cache
@@ -27,7 +27,7 @@ def _pattern(template: str) -> re.Pattern[str]:
 
 
 class Description:
-    """The routes of one API."""
+    """The routes and schemas of one API."""
 
     def __init__(self, name: str) -> None:
         self.told = json.loads((FOLDER / f"{name}.json").read_text())
@@ -35,39 +35,39 @@ class Description:
         self._validators: dict[str, Draft202012Validator] = {}
 
     def template(self, route: str) -> str:
-        """The template of a route, that with the fewest parameters; empty for what is not described."""
-        fitting = [template for template in self.told["routes"] if matched(template, route) is not None]
-        return min(fitting, key=lambda template: template.count("{"), default="")
+        """Return the matching template with the fewest parameters, or an empty string if the route is not described."""
+        matching = [template for template in self.told["routes"] if matched(template, route) is not None]
+        return min(matching, key=lambda template: template.count("{"), default="")
 
     def faults_of_request(self, template: str, query: dict[str, str], body: object) -> list[str]:
-        """Lists the faults of a request."""
-        told = self.told["routes"][template]
-        faults = [f"{template} knows no ?{name}=" for name in query if name not in told["query"]]
+        """Return the validation errors of a request."""
+        operation = self.told["routes"][template]
+        errors = [f"{template} knows no ?{name}=" for name in query if name not in operation["query"]]
         for name, text in query.items():
             value = int(text) if text.isdigit() else {"true": True, "false": False}.get(text, text)
-            faults += self._faults(f"{template}?{name}", told["query"].get(name), value)
-        return faults + self._faults(f"{template} body", told["body"], body)
+            errors += self._faults(f"{template}?{name}", operation["query"].get(name), value)
+        return errors + self._faults(f"{template} body", operation["body"], body)
 
     def faults_of_answer(self, template: str, status: int, document: object) -> list[str]:
-        """Lists the faults of an answer of 2xx; the other codes are not described in detail."""
-        answers = self.told["routes"][template]["answers"]
+        """Return the validation errors of a 2xx response. Other status codes are not described in detail."""
+        responses = self.told["routes"][template]["answers"]
         if not 200 <= status < 300:
             return []
-        if str(status) not in answers and "2XX" not in answers:
-            return [f"{template} never answers {status}"]
-        return self._faults(f"{template} {status}", answers.get(str(status), answers.get("2XX")), document)
+        if str(status) not in responses and "2XX" not in responses:
+            return [f"{template} never responds with status {status}"]
+        return self._faults(f"{template} {status}", responses.get(str(status), responses.get("2XX")), document)
 
-    def filled(self, name: str, given: dict[str, Any]) -> dict[str, Any]:
-        """An object of a schema: what it needs beside what is given gets an empty value."""
+    def filled(self, name: str, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return `fields` with an empty value added for each missing required property of schema `name`."""
         schema = self.told["schemas"][name]
-        needed = {key: self._empty(schema["properties"][key]) for key in schema.get("required", ())}
-        return {**needed, **given}
+        required = {key: self._empty(schema["properties"][key]) for key in schema.get("required", ())}
+        return {**required, **fields}
 
     def _empty(self, schema: dict[str, Any]) -> Any:
         if "$ref" in schema:
             name = schema["$ref"].rpartition("/")[2]
-            told = self.told["schemas"][name]
-            return self.filled(name, {}) if "properties" in told else self._empty(told)
+            referenced = self.told["schemas"][name]
+            return self.filled(name, {}) if "properties" in referenced else self._empty(referenced)
         if "enum" in schema:
             return schema["enum"][0]
         if "anyOf" in schema or "oneOf" in schema or "allOf" in schema:
@@ -77,12 +77,12 @@ class Description:
             return {key: self._empty(schema["properties"][key]) for key in schema.get("required", ())}
         return empty[schema.get("type", "null")]
 
-    def _faults(self, place: str, schema: Any, value: object) -> list[str]:
+    def _faults(self, location: str, schema: Any, value: object) -> list[str]:
         if schema is None or schema == {}:
             return []
-        if place not in self._validators:
-            self._validators[place] = Draft202012Validator({**schema, "schemas": self.told["schemas"]})
+        if location not in self._validators:
+            self._validators[location] = Draft202012Validator({**schema, "schemas": self.told["schemas"]})
         return [
-            f"{place}{error.json_path[1:]}: {error.message[:300]}"
-            for error in self._validators[place].iter_errors(value)
+            f"{location}{error.json_path[1:]}: {error.message[:300]}"
+            for error in self._validators[location].iter_errors(value)
         ]

@@ -1,12 +1,12 @@
-"""A double of GitHub, Gitea or Forgejo on 127.0.0.1, or inside a test.
+"""A fake GitHub, Gitea or Forgejo that runs on 127.0.0.1 or in process.
 
-    with served(GitHubDouble()) as github:
-        github.world.push("acme/app", {".github/workflows/ci.yml": "on: push ..."})
+    with serve_forge(FakeForge()) as github:
+        github.state.push("acme/app", {".github/workflows/ci.yml": "on: push ..."})
         monkeypatch.setenv("GITHUB_API_URL", github.url)
 
-It keeps the manners that no description knows: ETags by token, `Link`, limits, refusals, renamed repositories. Each
-exchange is checked by the published description of the API, and `served` fails if one was wrong. Other parts of GitHub
-join by `routes`: a template such as `GET /orgs/{org}/hooks`, and a function that gets a `Call` and returns a `Reply`.
+It emulates behavior that the API descriptions omit: per-token ETags, `Link`, rate limits, errors and renamed
+repositories. Each exchange is validated against the published description, and `serve_forge` fails if any was invalid.
+To add an endpoint, map a template such as `GET /orgs/{org}/hooks` to a handler in `routes`.
 """
 
 import hashlib
@@ -31,7 +31,7 @@ HOUR_S = 3600
 
 @dataclass
 class Quota:
-    """The rest of one limit of one token."""
+    """The state of one rate limit for one token."""
 
     limit: int
     remaining: int
@@ -40,7 +40,7 @@ class Quota:
 
 @dataclass
 class Call:
-    """A request as a route sees it."""
+    """A request as passed to a route handler."""
 
     double: "GitHubDouble"
     asked: Asked
@@ -51,19 +51,21 @@ class Call:
 
     @property
     def body(self) -> Any:
-        """The document that was sent."""
+        """The parsed JSON body, or None if the body is empty."""
         return json.loads(self.asked.body) if self.asked.body else None
 
     def page(self, items: list[Any], wrap: Callable[[list[Any]], Any] = lambda items: items) -> Reply:
-        """Makes a page of a list, with links to its neighbours."""
-        own = self.double.kind == "github"
-        size_name, size_max = ("per_page", 100) if own else ("limit", 50)
+        """Return the requested page of `items`, with a `Link` header for the next and last pages."""
+        is_github = self.double.kind == "github"
+        size_name, size_max = ("per_page", 100) if is_github else ("limit", 50)
         size = min(int(self.query.get(size_name, 30)), size_max)
         number, last = int(self.query.get("page", 1)), max(1, -(-len(items) // size))
         links = {"next": number + 1, "last": last} if number < last else {}
         base = f"{self.double.url}{urlsplit(self.asked.target).path}"
-        told = [f'<{base}?{urlencode({**self.query, "page": page})}>; rel="{name}"' for name, page in links.items()]
-        headers = {"Link": ", ".join(told)} if told else {}
+        link_values = [
+            f'<{base}?{urlencode({**self.query, "page": page})}>; rel="{name}"' for name, page in links.items()
+        ]
+        headers = {"Link": ", ".join(link_values)} if link_values else {}
         return document(
             wrap(items[(number - 1) * size : number * size]), headers={"X-Total-Count": str(len(items)), **headers}
         )
@@ -72,43 +74,42 @@ class Call:
 Route = Callable[[Call], Reply]
 
 
-def document(told: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Reply:
-    """An answer in JSON."""
+def document(payload: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Reply:
     return Reply(
-        status, {"Content-Type": "application/json; charset=utf-8", **(headers or {})}, (json.dumps(told).encode(),)
+        status, {"Content-Type": "application/json; charset=utf-8", **(headers or {})}, (json.dumps(payload).encode(),)
     )
 
 
 def refused(status: int, message: str, headers: Mapping[str, str] | None = None) -> Reply:
-    """An error as GitHub tells it."""
+    """Return an error response in GitHub's format."""
     return document({"message": message, "documentation_url": "https://docs.github.com/rest"}, status, headers)
 
 
 @dataclass
 class GitHubDouble:
-    """The server. Whoever changes or reads its world while it serves holds `changed`."""
+    """The fake server. Hold `changed` to read or modify its state while it is serving."""
 
     kind: Literal["github", "gitea", "forgejo"] = "github"
     world: World = field(default_factory=World)
     tokens: set[str] = field(default_factory=lambda: {"token"})
-    """Any other is refused. Without one only public repositories show."""
+    """The valid tokens. A request without a token sees only public repositories."""
     sso: set[str] = field(default_factory=set)
-    """Organisations that want single sign-on, which no token has."""
+    """Organizations that require single sign-on, for which no token is authorized."""
     page_max: int = 100
-    """GraphQL gives up on more repositories at once: 502."""
+    """The largest GraphQL page size. Larger queries fail with status 502."""
     planned: list[Reply] = field(default_factory=list)
-    """The answers to the next requests, whatever they ask."""
+    """Canned responses for the next requests, regardless of their route."""
     routes: dict[str, Route] = field(default_factory=dict)
     asked: list[Asked] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
-    """The faults that the descriptions found."""
+    """Violations of the API description."""
     quotas: dict[tuple[str, str], Quota] = field(default_factory=dict)
     moved: dict[str, str] = field(default_factory=dict)
-    """Old names of repositories, and their new ones."""
+    """Maps the old names of renamed repositories to their new names."""
     clock: Callable[[], float] = lambda: unix_ms() / 1000
     url: str = "http://github.test"
     changed: threading.Condition = field(default_factory=threading.Condition)
-    """A route that waits for something, as the queue of runners does, waits for this."""
+    """The condition that long-polling routes, such as the runner message queue, wait on."""
 
     def __post_init__(self) -> None:
         from support.github_double import gitea, rest
@@ -117,32 +118,33 @@ class GitHubDouble:
         self.description = Description(self.kind)
 
     def transport(self) -> httpx.MockTransport:
-        """A transport for a client in the same process: no sockets, and virtual clocks may be used."""
+        """Return an in-process transport. It uses no sockets, so it works with a virtual clock."""
         return httpx.MockTransport(self._in_process)
 
     def environment(self) -> dict[str, str]:
-        """The variables that lead commands and daemons here."""
+        """Return the environment variables that point commands and daemons at this server."""
         api = f"{self.url}{PREFIXES[self.kind][0]}"
         if self.kind == "github":
             return {"GITHUB_SERVER_URL": self.url, "GITHUB_API_URL": api, "GH_ENTERPRISE_TOKEN": "token"}
         return {f"{self.kind.upper()}_TOKEN": "token"}
 
-    def answer(self, asked: Asked) -> Reply:
-        """Answers one request."""
+    def answer(self, request: Asked) -> Reply:
         with self.changed:
-            self.asked.append(asked)
+            self.asked.append(request)
             if self.planned:
                 return self._dated(self.planned.pop(0))
-            url = urlsplit(asked.target)
-            prefix = next((each for each in PREFIXES[self.kind] if url.path.startswith(f"{each}/")), None)
+            url = urlsplit(request.target)
+            prefix = next(
+                (candidate for candidate in PREFIXES[self.kind] if url.path.startswith(f"{candidate}/")), None
+            )
             if prefix is None:
                 return self._dated(refused(404, "Not Found"))
             path = unquote("/graphql" if url.path == "/api/graphql" else url.path.removeprefix(prefix))
-            call = Call(self, asked, path, dict(parse_qsl(url.query)), token=_token_in(asked.headers))
+            call = Call(self, request, path, dict(parse_qsl(url.query)), token=_token_in(request.headers))
             return self._dated(self._limited(call))
 
     def quota(self, token: str, bucket: str = "core") -> Quota:
-        """The requests that a token has left. Tests may lower their number."""
+        """Return the current quota of a token. Tests may modify it."""
         limit = 5000 if token else 60
         quota = self.quotas.setdefault((token, bucket), Quota(limit, limit, int(self.clock()) + HOUR_S))
         if quota.reset <= self.clock():
@@ -152,7 +154,7 @@ class GitHubDouble:
     def _limited(self, call: Call) -> Reply:
         if "user-agent" not in call.asked.headers:
             return refused(403, "Request forbidden by administrative rules.")
-        is_app = call.token.count(".") == 2  # the signed word of a GitHub App, which is checked where it is used
+        is_app = call.token.count(".") == 2  # a GitHub App's JWT, which the route verifies
         if call.token and call.token not in self.tokens and not is_app:
             return refused(401, "Bad credentials")
         if self.kind != "github":
@@ -170,46 +172,46 @@ class GitHubDouble:
         route = f"{call.asked.method} {call.path}"
         for old, new in self.moved.items():
             if f"/repos/{old}" in route:
-                place = call.asked.target.replace(f"/repos/{old}", f"/repos/{new}")
-                return replace(refused(301, "Moved Permanently"), headers={"Location": f"{self.url}{place}"})
-        fitting = [template for template in self.routes if matched(template, route) is not None]
-        if not fitting:
+                location = call.asked.target.replace(f"/repos/{old}", f"/repos/{new}")
+                return replace(refused(301, "Moved Permanently"), headers={"Location": f"{self.url}{location}"})
+        matching = [template for template in self.routes if matched(template, route) is not None]
+        if not matching:
             return refused(404, "Not Found")
-        template = min(fitting, key=lambda template: template.count("{"))
+        template = min(matching, key=lambda template: template.count("{"))
         call.parameters = matched(template, route) or {}
         reply = self.routes[template](call)
         self._check(call, route, reply)
         return reply
 
     def _check(self, call: Call, route: str, reply: Reply) -> None:
-        described = self.description.template(route)
-        if not described or reply.status >= 400:
+        template = self.description.template(route)
+        if not template or reply.status >= 400:
             return
         is_json = reply.headers.get("Content-Type", "").startswith("application/json")
-        told = json.loads(b"".join(reply.pieces)) if is_json and reply.pieces else None
-        self.faults += self.description.faults_of_request(described, call.query, call.body)
-        self.faults += self.description.faults_of_answer(described, reply.status, told) if is_json else []
+        payload = json.loads(b"".join(reply.pieces)) if is_json and reply.pieces else None
+        self.faults += self.description.faults_of_request(template, call.query, call.body)
+        self.faults += self.description.faults_of_answer(template, reply.status, payload) if is_json else []
 
     def _unchanged(self, call: Call, reply: Reply) -> Reply:
-        """Gives the answer its ETag, which depends on who asks for which format."""
+        """Add an ETag that depends on the body, token and media type, or return 304 if the client already has it."""
         if call.asked.method != "GET" or reply.status != 200:
             return reply
         headers = call.asked.headers
-        what = repr((reply.pieces, headers.get("accept"), headers.get("authorization"))).encode()
-        etag = f'W/"{hashlib.sha256(what).hexdigest()}"'
+        fingerprint = repr((reply.pieces, headers.get("accept"), headers.get("authorization"))).encode()
+        etag = f'W/"{hashlib.sha256(fingerprint).hexdigest()}"'
         if headers.get("if-none-match") == etag:
             return Reply(304, {"ETag": etag})
         return replace(reply, headers={**reply.headers, "ETag": etag})
 
     def _counted(self, reply: Reply, quota: Quota, bucket: str) -> Reply:
-        told = {
+        headers = {
             "X-RateLimit-Limit": str(quota.limit),
             "X-RateLimit-Remaining": str(max(0, quota.remaining)),
             "X-RateLimit-Used": str(quota.limit - quota.remaining),
             "X-RateLimit-Reset": str(quota.reset),
             "X-RateLimit-Resource": bucket,
         }
-        return replace(reply, headers={**told, **reply.headers})
+        return replace(reply, headers={**headers, **reply.headers})
 
     def _dated(self, reply: Reply) -> Reply:
         return replace(reply, headers={"Date": formatdate(self.clock(), usegmt=True), **reply.headers})

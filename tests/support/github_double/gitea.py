@@ -1,4 +1,4 @@
-"""The routes of Gitea and Forgejo that are used here. Forgejo has none to disable a workflow."""
+"""The Gitea and Forgejo routes that Coterie uses. Forgejo has no route for disabling a workflow."""
 
 import base64
 from typing import Any
@@ -12,7 +12,6 @@ FOLDERS = (".forgejo/workflows", ".gitea/workflows", ".github/workflows")
 
 
 def shown_repo(repo: Repo) -> dict[str, Any]:
-    """A repository in a list."""
     return {
         "id": repo.id,
         "name": repo.name,
@@ -28,33 +27,33 @@ def shown_repo(repo: Repo) -> dict[str, Any]:
 
 
 def owner_id(name: str) -> int:
-    """The number of an owner."""
+    """Derive a stable numeric ID from an owner's name."""
     return int(oid_of("blob", name.lower().encode())[:6], 16)
 
 
 def owner(call: Call) -> Reply:
-    """A user or an organisation."""
+    """Return a user or an organization."""
     name = call.parameters.get("org") or call.parameters["username"]
     is_user = name.lower() in call.double.world.users
     if ("org" in call.parameters) == is_user or not (is_user or call.double.world.of_owner(name)):
         return refused(404, "user redirect does not exist")
-    told = {"id": owner_id(name)}
-    return document({**told, ("username" if "org" in call.parameters else "login"): name})
+    payload = {"id": owner_id(name)}
+    return document({**payload, ("username" if "org" in call.parameters else "login"): name})
 
 
 def search(call: Call) -> Reply:
-    """The repositories of an owner."""
-    wanted = int(call.query["uid"])
-    repos = [repo for repo in call.double.world.repos.values() if owner_id(repo.owner) == wanted]
-    shown = [repo for repo in repos if call.token or not repo.private]
-    shown.sort(key=lambda repo: repo.pushed if call.query.get("sort") == "updated" else repo.id)
+    """List the repositories of an owner."""
+    requested_id = int(call.query["uid"])
+    repos = [repo for repo in call.double.world.repos.values() if owner_id(repo.owner) == requested_id]
+    visible = [repo for repo in repos if call.token or not repo.private]
+    visible.sort(key=lambda repo: repo.pushed if call.query.get("sort") == "updated" else repo.id)
     if call.query.get("order") == "desc":
-        shown.reverse()
-    return call.page([shown_repo(repo) for repo in shown], lambda items: {"ok": True, "data": items})
+        visible.reverse()
+    return call.page([shown_repo(repo) for repo in visible], lambda items: {"ok": True, "data": items})
 
 
 def contents(call: Call, repo: Repo) -> Reply:
-    """Lists a folder."""
+    """List a directory."""
     path = call.parameters["filepath"]
     entries = repo.entries(path)
     if not entries:
@@ -74,36 +73,35 @@ def contents(call: Call, repo: Repo) -> Reply:
 
 
 def blob(call: Call, repo: Repo) -> Reply:
-    """A file by its id."""
     text = next((text for text in repo.files.values() if oid_of("blob", text) == call.parameters["sha"]), None)
     if text is None:
         return refused(404, "The target couldn't be found.")
-    told = {
+    payload = {
         "content": base64.b64encode(text).decode(),
         "encoding": "base64",
         "sha": oid_of("blob", text),
         "size": len(text),
     }
-    return document(told)
+    return document(payload)
 
 
 def workflows(call: Call, repo: Repo) -> Reply:
-    """The workflows of the first folder that has any; their ids are the names of the files."""
-    folder = next((folder for folder in FOLDERS[1:] if repo.entries(folder)), "")
-    shown = [
+    """List the workflows in the first nonempty workflow directory. Their IDs are their file names."""
+    directory = next((directory for directory in FOLDERS[1:] if repo.entries(directory)), "")
+    items = [
         {
             "id": name,
             "name": name,
-            "path": f"{folder}/{name}",
+            "path": f"{directory}/{name}",
             "state": "disabled" if name in repo.disabled else "active",
         }
-        for name in repo.entries(folder)
+        for name in repo.entries(directory)
     ]
-    return document({"total_count": len(shown), "workflows": shown})
+    return document({"total_count": len(items), "workflows": items})
 
 
 def disable(call: Call, repo: Repo) -> Reply:
-    """Disables a workflow by the name of its file."""
+    """Disable a workflow by file name."""
     repo.disabled.add(call.parameters["workflow_id"])
     return Reply(204)
 
@@ -125,5 +123,5 @@ ROUTES: dict[str, Route] = {
 
 
 def routes_of(kind: str) -> dict[str, Route]:
-    """The routes of one of the two."""
-    return {route: each for route, each in ROUTES.items() if kind == "gitea" or "/actions/workflows" not in route}
+    """Return the routes of Gitea or Forgejo."""
+    return {route: handler for route, handler in ROUTES.items() if kind == "gitea" or "/actions/workflows" not in route}

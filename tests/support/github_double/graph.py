@@ -1,4 +1,4 @@
-"""The world of the double as GitHub's GraphQL shows it."""
+"""Exposes the fake forge's state through GitHub's GraphQL API."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from support.github_double.world import Repo, oid_of, rfc3339
 
 
 def graphql(call: Call) -> Reply:
-    """Queries. Those that ask for too much at once get no answer."""
+    """Execute a query. A query whose page size exceeds `page_max` fails with status 502."""
     query, variables = call.body["query"], call.body.get("variables") or {}
     if not call.token:
         return refused(401, "This endpoint requires you to be authenticated.")
@@ -27,10 +27,10 @@ def graphql(call: Call) -> Reply:
         "repository": lambda owner, name, **_: _named(call, owner, name),
         "rateLimit": {**limit, "limit": quota.limit, "used": quota.limit - quota.remaining},
     }
-    answer = Execution(call.double.description.graphql).run(query, variables, root)
-    is_refused = any(error.get("type") == "FORBIDDEN" for error in answer.get("errors", ()))
-    approve = "required; url=https://github.com/orgs/acme/sso?authorization_request=A1"
-    return document(answer, headers={"X-GitHub-SSO": approve} if is_refused else {})
+    response = Execution(call.double.description.graphql).run(query, variables, root)
+    is_forbidden = any(error.get("type") == "FORBIDDEN" for error in response.get("errors", ()))
+    sso_header = "required; url=https://github.com/orgs/acme/sso?authorization_request=A1"
+    return document(response, headers={"X-GitHub-SSO": sso_header} if is_forbidden else {})
 
 
 def _owner(call: Call, login: str) -> Any:
@@ -40,12 +40,12 @@ def _owner(call: Call, login: str) -> Any:
     if not repos and login.lower() not in call.double.world.users:
         return None
 
-    def connection(first: int, after: str | None = None, **wanted: Any) -> dict[str, Any]:
-        shown = [repo for repo in repos if wanted.get("isArchived") in (None, repo.archived)]
-        begin = int(after or 0)
-        info = {"__typename": "PageInfo", "endCursor": str(begin + first), "hasNextPage": begin + first < len(shown)}
-        nodes = [_node(repo) for repo in shown[begin : begin + first]]
-        return {"__typename": "RepositoryConnection", "totalCount": len(shown), "pageInfo": info, "nodes": nodes}
+    def connection(first: int, after: str | None = None, **filters: Any) -> dict[str, Any]:
+        matching = [repo for repo in repos if filters.get("isArchived") in (None, repo.archived)]
+        start = int(after or 0)
+        info = {"__typename": "PageInfo", "endCursor": str(start + first), "hasNextPage": start + first < len(matching)}
+        nodes = [_node(repo) for repo in matching[start : start + first]]
+        return {"__typename": "RepositoryConnection", "totalCount": len(matching), "pageInfo": info, "nodes": nodes}
 
     return {"__typename": "Organization", "login": login, "repositories": connection}
 
@@ -78,13 +78,13 @@ def _node(repo: Repo) -> Any:
 
 def _object(repo: Repo, expression: str | None, oid: str | None) -> Any:
     if oid:
-        found = next((text for text in repo.files.values() if oid_of("blob", text) == oid), None)
-        return _blob(found) if found is not None else None
+        content = next((text for text in repo.files.values() if oid_of("blob", text) == oid), None)
+        return _blob(content) if content is not None else None
     path = (expression or "").partition(":")[2]
     entries = repo.entries(path)
     if not entries:
         return None
-    shown = [
+    nodes = [
         {
             "__typename": "TreeEntry",
             "name": name,
@@ -94,18 +94,18 @@ def _object(repo: Repo, expression: str | None, oid: str | None) -> Any:
         }
         for name, text in entries.items()
     ]
-    return {"__typename": "Tree", "oid": repo.tree_oid(path), "entries": shown}
+    return {"__typename": "Tree", "oid": repo.tree_oid(path), "entries": nodes}
 
 
 def _blob(text: bytes) -> dict[str, Any]:
     is_binary = b"\0" in text
-    is_cut = len(text) > 512_000
-    told = None if is_binary else text.decode("utf-8", "replace")[: 512_000 if is_cut else None]
+    is_truncated = len(text) > 512_000
+    decoded = None if is_binary else text.decode("utf-8", "replace")[: 512_000 if is_truncated else None]
     return {
         "__typename": "Blob",
         "oid": oid_of("blob", text),
         "byteSize": len(text),
         "isBinary": is_binary,
-        "isTruncated": is_cut,
-        "text": told,
+        "isTruncated": is_truncated,
+        "text": decoded,
     }

@@ -1,6 +1,6 @@
-"""Answers GraphQL queries as far as the double needs it: aliases, arguments, variables, inline fragments, @include.
+"""A minimal GraphQL executor that supports aliases, arguments, variables, inline fragments and @include.
 
-Which fields and arguments there are is told by GitHub's own schema.
+Fields and arguments are validated against GitHub's schema.
 """
 
 import re
@@ -12,12 +12,12 @@ TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|\.\.\.|[A-Za-z_]\w*|-?\d+|[{}()\[\]:!$@=]
 
 
 class QueryError(Exception):
-    """The query is refused as a whole."""
+    """An error that invalidates the whole query."""
 
 
 @dataclass
 class Selection:
-    """One field, or with `on` what is selected of objects of a type."""
+    """A field, or an inline fragment if `on` names a type."""
 
     name: str
     alias: str = ""
@@ -27,36 +27,36 @@ class Selection:
 
 
 class Parser:
-    """Reads a query. Variables get their values at once."""
+    """Parses a query and substitutes its variables."""
 
     def __init__(self, query: str, variables: dict[str, Any]) -> None:
         self.tokens = TOKEN.findall(query)
         self.variables = variables
 
     def query(self) -> list[Selection]:
-        """Reads a whole query, and returns its selections."""
-        while self.tokens[0] != "{":  # its name, and the types of its variables
+        """Parse the whole query and return its top-level selections."""
+        while self.tokens[0] != "{":  # skip the operation name and variable definitions
             self.tokens.pop(0)
         return self.selections()
 
     def selections(self) -> list[Selection]:
-        """Reads the selections between braces."""
-        found = []
+        """Parse a selection set in braces."""
+        selections = []
         self.expect("{")
         while self.tokens[0] != "}":
-            selection, wanted = self.selection()
-            if wanted:
-                found.append(selection)
+            selection, is_included = self.selection()
+            if is_included:
+                selections.append(selection)
         self.expect("}")
-        return found
+        return selections
 
     def selection(self) -> tuple[Selection, bool]:
-        """One field or fragment, and whether its directives want it."""
+        """Parse a field or fragment. Return it and whether its directives include it."""
         name = self.tokens.pop(0)
         if name == "...":
             self.expect("on")
             return Selection("", on=self.tokens.pop(0), inside=self.selections()), True
-        selection, wanted = Selection(name, alias=name), True
+        selection, is_included = Selection(name, alias=name), True
         if self.tokens[0] == ":":
             self.expect(":")
             selection.name = self.tokens.pop(0)
@@ -64,34 +64,34 @@ class Parser:
             selection.arguments = self.pairs("(", ")")
         while self.tokens[0] == "@":
             _, directive = self.tokens.pop(0), self.tokens.pop(0)
-            wanted = wanted and self.pairs("(", ")")["if"] == (directive == "include")
+            is_included = is_included and self.pairs("(", ")")["if"] == (directive == "include")
         if self.tokens[0] == "{":
             selection.inside = self.selections()
-        return selection, wanted
+        return selection, is_included
 
-    def pairs(self, begin: str, end: str) -> dict[str, Any]:
-        """Names and values."""
-        self.expect(begin)
-        found = {}
-        while self.tokens[0] != end:
+    def pairs(self, opening: str, closing: str) -> dict[str, Any]:
+        """Parse `name: value` pairs between two delimiters."""
+        self.expect(opening)
+        pairs = {}
+        while self.tokens[0] != closing:
             name = self.tokens.pop(0)
             self.expect(":")
-            found[name] = self.value()
-        self.expect(end)
-        return found
+            pairs[name] = self.value()
+        self.expect(closing)
+        return pairs
 
     def value(self) -> Any:
-        """One value; enums are texts."""
+        """Parse a value. Enum values are returned as strings."""
         token = self.tokens[0]
         if token == "{":
             return self.pairs("{", "}")
         self.tokens.pop(0)
         if token == "[":
-            found = []
+            items = []
             while self.tokens[0] != "]":
-                found.append(self.value())
+                items.append(self.value())
             self.expect("]")
-            return found
+            return items
         if token == "$":
             name = self.tokens.pop(0)
             if name not in self.variables:
@@ -106,20 +106,20 @@ class Parser:
         )
 
     def expect(self, token: str) -> None:
-        """Passes over a token that must be there."""
+        """Consume `token`, or raise QueryError if it is not next."""
         if not self.tokens or self.tokens.pop(0) != token:
             raise QueryError(f"Parse error: expected {token}")
 
 
 @dataclass
 class Execution:
-    """Looks up what a query selects. Objects are dicts with a `__typename`; a value may be a function of arguments."""
+    """Resolves a query. Objects are dicts with a `__typename`, and a field may be a function of its arguments."""
 
     types: dict[str, Any]
     errors: list[dict[str, Any]] = field(default_factory=list)
 
     def run(self, query: str, variables: dict[str, Any], root: dict[str, Any]) -> dict[str, Any]:
-        """The whole answer."""
+        """Execute the query and return the response document."""
         try:
             data = self.select(Parser(query, variables).query(), root, "Query", [])
         except QueryError as error:
@@ -127,47 +127,49 @@ class Execution:
         return {"data": data, **({"errors": self.errors} if self.errors else {})}
 
     def select(
-        self, selections: list[Selection], found: dict[str, Any], declared: str, path: list[Any]
+        self, selections: list[Selection], source: dict[str, Any], declared_type: str, path: list[Any]
     ) -> dict[str, Any]:
-        """The selected fields of one object."""
-        answer: dict[str, Any] = {}
+        """Return the selected fields of an object."""
+        result: dict[str, Any] = {}
         for selection in selections:
             if selection.on:
-                if selection.on in (found["__typename"], declared):
-                    answer |= self.select(selection.inside, found, selection.on, path)
+                if selection.on in (source["__typename"], declared_type):
+                    result |= self.select(selection.inside, source, selection.on, path)
                 continue
-            type_name, value = self.value(selection, found, declared)
-            answer[selection.alias] = self.shown(selection, value, type_name, [*path, selection.alias])
-        return answer
+            type_name, value = self.value(selection, source, declared_type)
+            result[selection.alias] = self.shown(selection, value, type_name, [*path, selection.alias])
+        return result
 
-    def value(self, selection: Selection, found: dict[str, Any], declared: str) -> tuple[str, Any]:
-        """The type and the value of a field."""
-        told = self.types[declared].get(selection.name)
-        if told is None:
-            raise QueryError(f"Field '{selection.name}' doesn't exist on type '{declared}'")
-        type_name, arguments = told
+    def value(self, selection: Selection, source: dict[str, Any], declared_type: str) -> tuple[str, Any]:
+        """Return the type name and value of a field."""
+        definition = self.types[declared_type].get(selection.name)
+        if definition is None:
+            raise QueryError(f"Field '{selection.name}' doesn't exist on type '{declared_type}'")
+        type_name, arguments = definition
         if unknown := set(selection.arguments) - set(arguments):
             raise QueryError(f"Field '{selection.name}' doesn't accept argument '{unknown.pop()}'")
         if missing := [
-            name for name, of in arguments.items() if of.endswith("!") and selection.arguments.get(name) is None
+            name
+            for name, argument_type in arguments.items()
+            if argument_type.endswith("!") and selection.arguments.get(name) is None
         ]:
             raise QueryError(f"Field '{selection.name}' is missing required arguments: {missing[0]}")
-        value = found[selection.name]
+        value = source[selection.name]
         return re.sub(r"[\[\]!]", "", type_name), value(**selection.arguments) if isinstance(value, Callable) else value
 
     def shown(self, selection: Selection, value: Any, type_name: str, path: list[Any]) -> Any:
-        """A value with what is selected inside it. One that is an error becomes null, and is told beside the data."""
+        """Apply the nested selections to a value. An exception becomes null and is added to `errors`."""
         if isinstance(value, Exception):
             kind = {"type": value.args[1]} if len(value.args) > 1 else {}
             self.errors.append({**kind, "path": path, "message": value.args[0]})
             return None
         if isinstance(value, list):
-            return [self.shown(selection, each, type_name, [*path, index]) for index, each in enumerate(value)]
+            return [self.shown(selection, item, type_name, [*path, index]) for index, item in enumerate(value)]
         return self.select(selection.inside, value, type_name, path) if isinstance(value, dict) else value
 
 
 def arguments_named(name: str, selections: list[Selection]) -> Iterator[Any]:
-    """All values that a query gives to an argument of this name."""
+    """Yield all values that a query passes for arguments with this name."""
     for selection in selections:
         if name in selection.arguments:
             yield selection.arguments[name]

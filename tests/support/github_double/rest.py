@@ -1,4 +1,4 @@
-"""GitHub's own routes: repositories, their files and workflows, statuses and checks."""
+"""GitHub's REST routes for repositories, files, workflows, statuses and checks."""
 
 import base64
 from collections.abc import Callable
@@ -12,28 +12,27 @@ WORKFLOWS = ".github/workflows"
 
 
 def with_repo(route: Callable[[Call, Repo], Reply]) -> Route:
-    """A route of one repository: 404 if there is none, or the caller may not see it."""
+    """Wrap a handler of a repository route. Respond with 404 if the repository is missing or hidden from the caller."""
 
-    def found(call: Call) -> Reply:
+    def handle(call: Call) -> Reply:
         repo = call.double.world.repos.get(f"{call.parameters['owner']}/{call.parameters['repo']}".lower())
         if repo is None or (repo.private and not call.token):
             return refused(404, "Not Found")
         if repo.owner in call.double.sso:
-            approve = f"https://github.com/orgs/{repo.owner}/sso?authorization_request=A1"
+            sso_url = f"https://github.com/orgs/{repo.owner}/sso?authorization_request=A1"
             return refused(
                 403,
                 "Resource protected by organization SAML enforcement.",
-                {"X-GitHub-SSO": f"required; url={approve}"},
+                {"X-GitHub-SSO": f"required; url={sso_url}"},
             )
         return refused(500, "Server Error") if repo.fails else route(call, repo)
 
-    return found
+    return handle
 
 
 def shown_repo(call: Call, repo: Repo, schema: str = "minimal-repository") -> dict[str, Any]:
-    """A repository in a list."""
     owner = call.double.description.filled("simple-user", {"login": repo.owner})
-    told = {
+    payload = {
         "id": repo.id,
         "name": repo.name,
         "full_name": repo.full_name,
@@ -46,24 +45,24 @@ def shown_repo(call: Call, repo: Repo, schema: str = "minimal-repository") -> di
         "owner": owner,
         "size": len(repo.files),
     }
-    return call.double.description.filled(schema, told)
+    return call.double.description.filled(schema, payload)
 
 
 def repos_of(call: Call) -> Reply:
-    """The repositories of an organisation, or the public ones of a user."""
+    """List the repositories of an organization, or the public repositories of a user."""
     owner = call.parameters.get("org") or call.parameters["username"]
     is_user = owner.lower() in call.double.world.users
     repos = call.double.world.of_owner(owner)
     if (not repos and not is_user) or ("org" in call.parameters and is_user):
         return refused(404, "Not Found")
-    shown = [repo for repo in repos if not repo.private or (call.token and not is_user)]
-    return call.page([shown_repo(call, repo) for repo in _sorted(call, shown)])
+    visible = [repo for repo in repos if not repo.private or (call.token and not is_user)]
+    return call.page([shown_repo(call, repo) for repo in _sorted(call, visible)])
 
 
 def own_repos(call: Call) -> Reply:
-    """The repositories of the user to whom the token belongs."""
-    own = [repo for user in call.double.world.users for repo in call.double.world.of_owner(user)]
-    return call.page([shown_repo(call, repo, "repository") for repo in _sorted(call, own)])
+    """List the repositories of the authenticated user."""
+    repos = [repo for login in call.double.world.users for repo in call.double.world.of_owner(login)]
+    return call.page([shown_repo(call, repo, "repository") for repo in _sorted(call, repos)])
 
 
 def _sorted(call: Call, repos: list[Repo]) -> list[Repo]:
@@ -71,7 +70,7 @@ def _sorted(call: Call, repos: list[Repo]) -> list[Repo]:
 
 
 def user(call: Call) -> Reply:
-    """The user to whom the token belongs."""
+    """Return the authenticated user."""
     name = min(call.double.world.users, default="ada")
     return (
         document(call.double.description.filled("private-user", {"login": name})) if call.token else refused(401, "no")
@@ -79,17 +78,17 @@ def user(call: Call) -> Reply:
 
 
 def account(call: Call) -> Reply:
-    """A user or an organisation."""
+    """Return a user or an organization."""
     name = call.parameters["username"]
     is_user = name.lower() in call.double.world.users
     if not is_user and not call.double.world.of_owner(name):
         return refused(404, "Not Found")
-    told = {"login": name, "type": "User" if is_user else "Organization"}
-    return document(call.double.description.filled("public-user", told))
+    payload = {"login": name, "type": "User" if is_user else "Organization"}
+    return document(call.double.description.filled("public-user", payload))
 
 
 def contents(call: Call, repo: Repo) -> Reply:
-    """A file or a folder."""
+    """Return a file or a directory listing."""
     path = call.parameters["path"]
     if path in repo.files:
         return Reply(200, {"Content-Type": "application/vnd.github.raw+json"}, (repo.files[path],))
@@ -102,36 +101,35 @@ def contents(call: Call, repo: Repo) -> Reply:
 def _entry(call: Call, repo: Repo, path: str, text: bytes | None) -> dict[str, Any]:
     oid = repo.tree_oid(path) if text is None else oid_of("blob", text)
     links = {"git": "", "html": "", "self": ""}
-    told = {
+    payload = {
         "type": "dir" if text is None else "file",
         "size": len(text or b""),
         "name": path.rpartition("/")[2],
         "path": path,
     }
-    return {**told, "sha": oid, "url": "", "git_url": "", "html_url": "", "download_url": "", "_links": links}
+    return {**payload, "sha": oid, "url": "", "git_url": "", "html_url": "", "download_url": "", "_links": links}
 
 
 def blob(call: Call, repo: Repo) -> Reply:
-    """A file by its id."""
     text = next((text for text in repo.files.values() if oid_of("blob", text) == call.parameters["file_sha"]), None)
     if text is None:
         return refused(404, "Not Found")
     if "raw" in call.asked.headers.get("accept", ""):
         return Reply(200, {"Content-Type": "application/vnd.github.raw+json"}, (text,))
-    told = {
+    payload = {
         "content": base64.b64encode(text).decode(),
         "encoding": "base64",
         "sha": oid_of("blob", text),
         "size": len(text),
     }
-    return document({**told, "url": "", "node_id": ""})
+    return document({**payload, "url": "", "node_id": ""})
 
 
 def workflows(call: Call, repo: Repo) -> Reply:
-    """The workflows that GitHub knows, and whether they run there. Some have no file."""
+    """List the workflows and their states, including a dynamic workflow that has no file."""
     paths = [path for path in sorted(repo.files) if path.startswith(f"{WORKFLOWS}/")]
     paths.append("dynamic/dependabot/dependabot-updates")
-    shown = [
+    entries = [
         call.double.description.filled(
             "workflow",
             {
@@ -143,35 +141,36 @@ def workflows(call: Call, repo: Repo) -> Reply:
         )
         for index, path in enumerate(paths)
     ]
-    return call.page(shown, lambda items: {"total_count": len(shown), "workflows": items})
+    return call.page(entries, lambda items: {"total_count": len(entries), "workflows": items})
 
 
 def switch_workflow(call: Call, repo: Repo) -> Reply:
-    """Disables or enables a workflow, by its id or the name of its file."""
-    named = f"{WORKFLOWS}/{call.parameters['workflow_id']}"
-    if named not in repo.files:
+    """Disable or enable a workflow by file name."""
+    path = f"{WORKFLOWS}/{call.parameters['workflow_id']}"
+    if path not in repo.files:
         return refused(404, "Not Found")
-    (repo.disabled.add if call.path.endswith("/disable") else repo.disabled.discard)(named)
+    (repo.disabled.add if call.path.endswith("/disable") else repo.disabled.discard)(path)
     return Reply(204)
 
 
 def add_status(call: Call, repo: Repo) -> Reply:
-    """Notes a commit status."""
-    told = {"id": len(repo.statuses) + 1, "sha": call.parameters["sha"], "context": "default", **call.body}
-    repo.statuses.append(told)
-    return document(call.double.description.filled("status", {key: told[key] for key in told if key != "sha"}), 201)
+    payload = {"id": len(repo.statuses) + 1, "sha": call.parameters["sha"], "context": "default", **call.body}
+    repo.statuses.append(payload)
+    return document(
+        call.double.description.filled("status", {key: payload[key] for key in payload if key != "sha"}), 201
+    )
 
 
 def statuses(call: Call, repo: Repo) -> Reply:
-    """The statuses of a commit, the newest first."""
-    own = [each for each in reversed(repo.statuses) if each["sha"] == call.parameters["ref"]]
+    """List the statuses of a commit, newest first."""
+    matching = [status for status in reversed(repo.statuses) if status["sha"] == call.parameters["ref"]]
     return call.page(
-        [call.double.description.filled("status", {k: each[k] for k in each if k != "sha"}) for each in own]
+        [call.double.description.filled("status", {k: status[k] for k in status if k != "sha"}) for status in matching]
     )
 
 
 def add_check(call: Call, repo: Repo) -> Reply:
-    """Notes a check run. GitHub takes them from Apps alone, whose tokens begin with `ghs_`."""
+    """Create a check run. GitHub allows this only for Apps, whose tokens start with `ghs_`."""
     if not call.token.startswith("ghs_"):
         return refused(403, "You must authenticate via a GitHub App.")
     repo.checks.append({"id": len(repo.checks) + 1, "status": "queued", "annotations": [], **call.body})
@@ -179,7 +178,6 @@ def add_check(call: Call, repo: Repo) -> Reply:
 
 
 def change_check(call: Call, repo: Repo) -> Reply:
-    """Changes a check run. Annotations are added to those that it has."""
     number = int(call.parameters["check_run_id"])
     if not call.token.startswith("ghs_") or number > len(repo.checks):
         return refused(404, "Not Found")
@@ -188,20 +186,18 @@ def change_check(call: Call, repo: Repo) -> Reply:
 
 
 def checks(call: Call, repo: Repo) -> Reply:
-    """The check runs of a commit."""
-    own = [_check(call, each) for each in repo.checks if each["head_sha"] == call.parameters["ref"]]
-    return call.page(own, lambda items: {"total_count": len(own), "check_runs": items})
+    check_runs = [_check(call, check) for check in repo.checks if check["head_sha"] == call.parameters["ref"]]
+    return call.page(check_runs, lambda items: {"total_count": len(check_runs), "check_runs": items})
 
 
 def _check(call: Call, check: dict[str, Any]) -> dict[str, Any]:
-    told = {
+    payload = {
         key: check[key] for key in ("id", "name", "head_sha", "status", "conclusion", "external_id") if key in check
     }
-    return call.double.description.filled("check-run", told)
+    return call.double.description.filled("check-run", payload)
 
 
 def add_comment(call: Call, repo: Repo) -> Reply:
-    """Notes a comment on a commit."""
     number = len(repo.comments) + 1
     url = f"https://github.test/{repo.full_name}/commit/{call.parameters['commit_sha']}#commitcomment-{number}"
     repo.comments.append({"id": number, "commit_id": call.parameters["commit_sha"], "html_url": url, **call.body})
@@ -209,7 +205,6 @@ def add_comment(call: Call, repo: Repo) -> Reply:
 
 
 def change_comment(call: Call, repo: Repo) -> Reply:
-    """Changes a comment."""
     number = int(call.parameters["comment_id"])
     if number > len(repo.comments):
         return refused(404, "Not Found")
@@ -218,13 +213,13 @@ def change_comment(call: Call, repo: Repo) -> Reply:
 
 
 def comments(call: Call, repo: Repo) -> Reply:
-    """The comments on a commit, the oldest first."""
-    own = [each for each in repo.comments if each["commit_id"] == call.parameters["commit_sha"]]
-    return call.page([call.double.description.filled("commit-comment", each) for each in own])
+    """List the comments on a commit, oldest first."""
+    matching = [comment for comment in repo.comments if comment["commit_id"] == call.parameters["commit_sha"]]
+    return call.page([call.double.description.filled("commit-comment", comment) for comment in matching])
 
 
 def installation(call: Call, repo: Repo) -> Reply:
-    """The installation of the App whose signed word the caller brings."""
+    """Return the installation of the App that the JWT identifies."""
     if call.token.count(".") != 2:
         return refused(401, "A JSON web token could not be decoded")
     if not repo.apps:
@@ -233,23 +228,26 @@ def installation(call: Call, repo: Repo) -> Reply:
 
 
 def app_token(call: Call) -> Reply:
-    """A token for an hour, which counts from now on."""
+    """Issue a token that is valid for one hour."""
     if call.token.count(".") != 2:
         return refused(401, "A JSON web token could not be decoded")
     token = f"ghs_{len(call.double.tokens)}"
     call.double.tokens.add(token)
-    told = {"token": token, "expires_at": rfc3339(int(call.double.clock()) + 3600), "permissions": {"checks": "write"}}
-    return document(call.double.description.filled("installation-token", told), 201)
+    payload = {
+        "token": token,
+        "expires_at": rfc3339(int(call.double.clock()) + 3600),
+        "permissions": {"checks": "write"},
+    }
+    return document(call.double.description.filled("installation-token", payload), 201)
 
 
 def rate_limit(call: Call) -> Reply:
-    """The limits of the token."""
-    shown = {}
+    resources = {}
     for bucket in ("core", "graphql"):
         quota = call.double.quota(call.token, bucket)
-        shown[bucket] = {"limit": quota.limit, "remaining": quota.remaining, "reset": quota.reset, "used": 0}
-    shown["search"] = {"limit": 30, "remaining": 30, "reset": 0, "used": 0}
-    return document({"resources": shown, "rate": shown["core"]})
+        resources[bucket] = {"limit": quota.limit, "remaining": quota.remaining, "reset": quota.reset, "used": 0}
+    resources["search"] = {"limit": 30, "remaining": 30, "reset": 0, "used": 0}
+    return document({"resources": resources, "rate": resources["core"]})
 
 
 REPO = "/repos/{owner}/{repo}"

@@ -1,4 +1,4 @@
-"""A stand-in for GitHub's runner program: a folder with the same files, whose run.sh asks the double for a job."""
+"""A fake of GitHub's runner program. It has the same directory layout, and its run.sh requests a job from the fake."""
 
 import sys
 from pathlib import Path
@@ -14,30 +14,30 @@ settings = json.load(open("settings.json"))
 config = json.loads(base64.b64decode(os.environ["ACTIONS_RUNNER_INPUT_JITCONFIG"]))
 open("bin/written-by-the-job", "w").close()
 
-def ask(path, body=None):
-    sent = urllib.request.Request(config["url"] + "/runner/" + config["name"] + path, json.dumps(body).encode())
-    return json.load(urllib.request.urlopen(sent))
+def post(path, body=None):
+    request = urllib.request.Request(config["url"] + "/runner/" + config["name"] + path, json.dumps(body).encode())
+    return json.load(urllib.request.urlopen(request))
 
 if settings["code"]:
     sys.exit(settings["code"])
-job = ask("/take")["job"]
+job = post("/take")["job"]
 if job is None:
     sys.exit("no job came")
 print("Running job:", job, flush=True)
 time.sleep(settings["job_s"])
-ask("/done", {{"job": job}})
+post("/done", {{"job": job}})
 print("Job", job, "completed with result: Succeeded", flush=True)
 """
 
 
-def runner_folder(place: Path, code: int = 0, job_s: float = 0.0) -> Path:
-    """Lays the program out; it ends with `code` at once, or its job takes `job_s`."""
+def runner_folder(directory: Path, code: int = 0, job_s: float = 0.0) -> Path:
+    """Write the program to `directory`. It exits immediately with a nonzero `code`, or runs one job for `job_s`."""
     for name in ("bin", "externals"):
-        (place / name).mkdir(parents=True)
-    (place / "bin" / "Runner.Listener").touch()
-    (place / "externals" / "node").touch()
-    (place / ".credentials").write_text("of a runner that the owner configured here")
-    (place / "settings.json").write_text(f'{{"code": {code}, "job_s": {job_s}}}')
-    (place / "run.sh").write_text(RUN.format(python=sys.executable))
-    (place / "run.sh").chmod(0o755)
-    return place
+        (directory / name).mkdir(parents=True)
+    (directory / "bin" / "Runner.Listener").touch()
+    (directory / "externals" / "node").touch()
+    (directory / ".credentials").write_text("of a runner that the owner configured here")
+    (directory / "settings.json").write_text(f'{{"code": {code}, "job_s": {job_s}}}')
+    (directory / "run.sh").write_text(RUN.format(python=sys.executable))
+    (directory / "run.sh").chmod(0o755)
+    return directory

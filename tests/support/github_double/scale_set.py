@@ -1,8 +1,7 @@
-"""GitHub's service for scale sets in this process, on 127.0.0.1: what it does beyond what descriptions tell.
+"""An in-process fake of GitHub's runner scale set service, including its undocumented behavior.
 
-A message waits until it is deleted, and comes again until then; a second session is refused; a token that was just
-given out is unknown for a moment; the poll takes `poll_s` instead of 50 s. The stand-in for the runner program
-(`runner_program.py`) takes jobs here as the real one does at GitHub.
+A message is redelivered until it is deleted, a second session is rejected, and a new registration token is briefly
+unknown. A long poll lasts `poll_s` instead of 50 s. The fake runner (`runner_program.py`) takes jobs from this service.
 """
 
 import base64
@@ -25,7 +24,7 @@ DESCRIPTION = Description("github")
 
 @dataclass
 class Job:
-    """A job, and the runners that ran it: there must be exactly one."""
+    """A job and the runners that ran it. There must be exactly one such runner."""
 
     id: int
     state: str = "available"
@@ -36,27 +35,30 @@ class Job:
 
 @dataclass
 class Refusal(Exception):
-    """An answer that is an error."""
+    """An error response."""
 
     status: int
     kind: str = ""
 
 
-def check(description: Description, route: str, asked: dict[str, str], body: Any, status: int, told: Any) -> None:
-    """Fails where a request or an answer is not as the published description has it. The service itself has none."""
+def check(description: Description, route: str, query: dict[str, str], body: Any, status: int, payload: Any) -> None:
+    """Assert that a request and its response match the published description.
+
+    Routes without a description, which include all routes of the scale set service itself, are not checked.
+    """
     if template := description.template(route):
-        faults = description.faults_of_request(template, asked, body)
-        faults += description.faults_of_answer(template, status, told)
-        assert not faults, faults
+        errors = description.faults_of_request(template, query, body)
+        errors += description.faults_of_answer(template, status, payload)
+        assert not errors, errors
 
 
 class ScaleSetDouble:
-    """The state of one organisation `acme` with one scale set. Tests call its methods while it serves."""
+    """The organization `acme` with one scale set. Tests may call its methods while it is serving."""
 
     def __init__(
         self, poll_s: float = 0.3, session_s: float = 1e9, job_s: float = 1e9, unknown_token_tries: int = 1
     ) -> None:
-        """A session of which nothing is heard for `session_s` ends by itself, and a job fails after `job_s`."""
+        """A session expires after `session_s` without a poll, and a running job fails after `job_s`."""
         self.url = ""
         self.poll_s = poll_s
         self.session_s = session_s
@@ -79,46 +81,45 @@ class ScaleSetDouble:
         self._queue_tokens = 0
         self._message_ids = 0
 
-    # -- what tests do and see ------------------------------------------------------------------------------------
+    # -- test interface --
 
     def queue(self, count: int = 1) -> list[Job]:
-        """Jobs that ask for the scale set's label."""
+        """Queue jobs that request the scale set's label."""
         with self.changed:
-            new = [Job(len(self.jobs) + number + 1) for number in range(count)]
-            self.jobs.update({job.id: job for job in new})
+            jobs = [Job(len(self.jobs) + number + 1) for number in range(count)]
+            self.jobs.update({job.id: job for job in jobs})
             self._assign()
-        return new
+        return jobs
 
     def cancel(self, job: Job) -> None:
-        """Somebody cancels a job that waits."""
+        """Cancel a queued job."""
         with self.changed:
             job.state = "completed"
             self._tell("JobCompleted", job, result="canceled")
 
     def offer(self, job: Job) -> None:
-        """Asks whether the scale set wants a job, as GitHub does where several sets could have it."""
+        """Offer a job to the scale set, as GitHub does if several scale sets match."""
         with self.changed:
             self._tell("JobAvailable", job)
 
     def expire_queue_token(self) -> None:
-        """Refuses the token of the queue from now on, until it is renewed."""
+        """Reject the current queue token until the session is renewed."""
         with self.changed:
             self._queue_tokens += 1
 
-    def until(self, holds: Callable[[], bool], timeout_s: float = 20.0) -> None:
-        """Waits for a state of the double."""
+    def until(self, condition: Callable[[], bool], timeout_s: float = 20.0) -> None:
+        """Wait until `condition` is true."""
         with self.changed:
-            assert self.changed.wait_for(holds, timeout_s), self.told()
+            assert self.changed.wait_for(condition, timeout_s), self.told()
 
     def told(self) -> str:
-        """The state, for a failed test."""
+        """Describe the state for an assertion message."""
         return f"{list(self.jobs.values())}\n{self.runners}\n" + "\n".join(self.asked[-20:])
 
     def ended(self) -> bool:
-        """Are all jobs done?"""
         return all(job.state == "completed" for job in self.jobs.values())
 
-    # -- jobs and messages ----------------------------------------------------------------------------------------
+    # -- jobs and messages --
 
     def statistics(self) -> dict[str, int]:
         states = [job.state for job in self.jobs.values()]
@@ -133,7 +134,7 @@ class ScaleSetDouble:
         }
 
     def _assign(self) -> None:
-        """Hands jobs to the scale set, as many as it says that it can take."""
+        """Assign jobs to the scale set, up to its reported capacity."""
         for job in self.jobs.values():
             if job.state == "available" and self.statistics()["totalAssignedJobs"] < self.capacity:
                 job.state = "assigned"
@@ -141,31 +142,31 @@ class ScaleSetDouble:
         self.changed.notify_all()
 
     def _give_up(self) -> None:
-        """Fails the jobs whose runners are not heard of any more."""
+        """Fail the jobs that have been running for longer than `job_s`."""
         for job in self.jobs.values():
             if job.state == "running" and time.monotonic() > job.taken_at + self.job_s:
                 job.state = "completed"
                 self.runners.pop(job.runners[-1], None)
                 self._tell("JobCompleted", job, runnerName=job.runners[-1], result="failed")
 
-    def _tell(self, kind: str, job: Job, **more: object) -> None:
+    def _tell(self, kind: str, job: Job, **fields: object) -> None:
         if not self.lose_messages:
             self._message_ids += 1
-            body = [{"messageType": kind, "runnerRequestId": job.id, "ownerName": "acme", **more}]
+            body = [{"messageType": kind, "runnerRequestId": job.id, "ownerName": "acme", **fields}]
             message = {"messageId": self._message_ids, "messageType": MESSAGES, "body": json.dumps(body)}
             self.messages.append(message)
         self.changed.notify_all()
 
-    # -- routes ---------------------------------------------------------------------------------------------------
+    # -- routes --
 
     def answer(self, method: str, target: str, headers: dict[str, str], body: Any) -> tuple[int, Any]:
         parts = urlsplit(target)
-        asked = {name: values[0] for name, values in parse_qs(parts.query).items()}
-        for known, pattern, route in self._routes():
-            if known == method and (found := re.fullmatch(pattern, parts.path)):
-                status, told = route(*found.groups(), headers=headers, body=body, asked=asked)
-                check(DESCRIPTION, f"{method} {parts.path}", asked, body, status, told)
-                return status, told
+        query = {name: values[0] for name, values in parse_qs(parts.query).items()}
+        for route_method, pattern, route in self._routes():
+            if route_method == method and (match := re.fullmatch(pattern, parts.path)):
+                status, payload = route(*match.groups(), headers=headers, body=body, asked=query)
+                check(DESCRIPTION, f"{method} {parts.path}", query, body, status, payload)
+                return status, payload
         raise Refusal(404, "NotFound")
 
     def _routes(self) -> list[tuple[str, str, Any]]:
@@ -195,8 +196,8 @@ class ScaleSetDouble:
         return 200, DESCRIPTION.filled("public-user", {"login": name, "type": kind})
 
     def _groups(self, **_: Any) -> tuple[int, Any]:
-        told = {"id": 1, "name": "Default", "allows_public_repositories": self.public_allowed}
-        return 200, {"total_count": 1, "runner_groups": [DESCRIPTION.filled("runner-groups-org", told)]}
+        payload = {"id": 1, "name": "Default", "allows_public_repositories": self.public_allowed}
+        return 200, {"total_count": 1, "runner_groups": [DESCRIPTION.filled("runner-groups-org", payload)]}
 
     def _runners(self, **_: Any) -> tuple[int, Any]:
         return 200, {"total_count": len(self.runners), "runners": list(self.runners.values())}
@@ -215,9 +216,9 @@ class ScaleSetDouble:
         payload = base64.urlsafe_b64encode(json.dumps({"exp": unix_ms() / 1000 + 3600}).encode()).decode().rstrip("=")
         return 200, {"url": f"{self.url}{TENANT}/", "token": f"head.{payload}.signature"}
 
-    def _find_set(self, asked: dict[str, str], **_: Any) -> tuple[int, Any]:
-        found = [each for each in self.scale_sets if each["name"] == asked["name"]]
-        return 200, {"count": len(found), "value": found}
+    def _find_set(self, query: dict[str, str], **_: Any) -> tuple[int, Any]:
+        matching = [scale_set for scale_set in self.scale_sets if scale_set["name"] == query["name"]]
+        return 200, {"count": len(matching), "value": matching}
 
     def _make_set(self, body: Any, **_: Any) -> tuple[int, Any]:
         self.scale_sets.append({"id": 1, **body})
@@ -245,24 +246,24 @@ class ScaleSetDouble:
             self.session = None
         return 204, None
 
-    def _poll(self, headers: dict[str, str], asked: dict[str, str], **_: Any) -> tuple[int, Any]:
+    def _poll(self, headers: dict[str, str], query: dict[str, str], **_: Any) -> tuple[int, Any]:
         if headers["authorization"] != f"Bearer queue-{self._queue_tokens}":
             raise Refusal(401)
         self.heard_at = time.monotonic()
         self.capacity = int(headers["x-scalesetmaxcapacity"])
         self._give_up()
         self._assign()
-        last = int(asked.get("lastMessageId", 0))
+        last_id = int(query.get("lastMessageId", 0))
 
-        def next_message() -> dict[str, Any] | None:
-            return next((each for each in self.messages if each["messageId"] > last), None)
+        def find_next_message() -> dict[str, Any] | None:
+            return next((queued for queued in self.messages if queued["messageId"] > last_id), None)
 
-        message = self.changed.wait_for(next_message, self.poll_s)
+        message = self.changed.wait_for(find_next_message, self.poll_s)
         return (200, {**message, "statistics": self.statistics()}) if message else (202, None)
 
     def _forget(self, message: str, **_: Any) -> tuple[int, Any]:
         if not self.repeat_messages:
-            self.messages = [each for each in self.messages if each["messageId"] != int(message)]
+            self.messages = [queued for queued in self.messages if queued["messageId"] != int(message)]
         return 204, None
 
     def _acquire(self, body: Any, **_: Any) -> tuple[int, Any]:
@@ -289,20 +290,20 @@ class ScaleSetDouble:
         self.changed.notify_all()
         return 204, None
 
-    # -- what the runner program asks -----------------------------------------------------------------------------
+    # -- routes for the fake runner --
 
     def _take(self, name: str, **_: Any) -> tuple[int, Any]:
-        """The next job for a runner; none if it was taken off, or no job comes."""
+        """Wait for a job for the runner. The job is None if the runner is removed or the wait times out."""
         if name not in self.runners or self.runners[name]["status"] == "online":
             raise Refusal(409, "TaskAgentSessionConflictException")
         self.runners[name]["status"] = "online"
         self.changed.notify_all()
 
-        def waiting() -> Job | None:
+        def find_assigned_job() -> Job | None:
             return next((job for job in self.jobs.values() if job.state == "assigned"), None)
 
-        self.changed.wait_for(lambda: waiting() or name not in self.runners, 60.0)
-        job = waiting()
+        self.changed.wait_for(lambda: find_assigned_job() or name not in self.runners, 60.0)
+        job = find_assigned_job()
         if job is None or name not in self.runners:
             return 200, {"job": None}
         self.runners[name]["busy"] = True

@@ -1,6 +1,6 @@
-"""Serves a double on a free port of 127.0.0.1, with its repositories for `git clone`.
+"""Serves a fake forge on a free port of 127.0.0.1, including its repositories for `git clone`.
 
-By hand, with two repositories to look at and the variables that lead there:
+To start it manually with two sample repositories, and print the environment variables for using it:
 
     cd tests && python -m support.github_double.server
 """
@@ -21,7 +21,7 @@ from support.web_double import Asked, Reply
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Serves a connection, which may bring many requests."""
+    """Handles one keep-alive connection."""
 
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -29,12 +29,12 @@ class Handler(BaseHTTPRequestHandler):
     server: "Server"
 
     def answer(self) -> None:
-        """Answers by the double, or by git."""
+        """Pass the request to the fake forge or to git."""
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         headers = {name.lower(): value for name, value in self.headers.items()}
-        asked = Asked(self.command, self.path, headers, body)
+        request = Asked(self.command, self.path, headers, body)
         is_git = ".git/" in urlsplit(self.path).path and self.server.double.world.git_root
-        reply = by_git(self.server.double, asked) if is_git else self.server.double.answer(asked)
+        reply = by_git(self.server.double, request) if is_git else self.server.double.answer(request)
         content = b"".join(reply.pieces)
         self.send_response_only(reply.status)
         for name, value in reply.headers.items():
@@ -47,77 +47,75 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = answer
 
     def log_message(self, *_: Any) -> None:
-        """Says nothing: the double knows what was asked."""
+        """Suppress request logging. The fake records all requests."""
 
 
 class Server(ThreadingHTTPServer):
-    """The server of one double. At its end it hangs up on all clients."""
+    """The HTTP server of a fake forge. It tracks client connections so that they can be closed on shutdown."""
 
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, double: GitHubDouble) -> None:
+    def __init__(self, forge: GitHubDouble) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.double = double
+        self.double = forge
         self.connections: set[socket.socket] = set()
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Remembers the connection."""
         self.connections.add(request)
         super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:
-        """Forgets it."""
         self.connections.discard(request)
         super().shutdown_request(request)
 
     def hang_up(self) -> None:
-        """Ends the connections that clients keep."""
+        """Close the keep-alive connections of all clients."""
         for connection in list(self.connections):
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
 
 
-def by_git(double: GitHubDouble, asked: Asked) -> Reply:
-    """Lets git itself answer a clone or fetch. Private repositories want a token as the password."""
-    url = urlsplit(asked.target)
-    repo = double.world.repos.get(url.path.partition(".git/")[0].strip("/").lower())
-    if repo is None or (repo.private and "authorization" not in asked.headers):
+def by_git(forge: GitHubDouble, request: Asked) -> Reply:
+    """Serve a clone or fetch through `git http-backend`. Private repositories require a token as the password."""
+    url = urlsplit(request.target)
+    repo = forge.world.repos.get(url.path.partition(".git/")[0].strip("/").lower())
+    if repo is None or (repo.private and "authorization" not in request.headers):
         return Reply(401, {"WWW-Authenticate": 'Basic realm="GitHub"'})
     variables = {
-        "GIT_PROJECT_ROOT": str(double.world.git_root),
+        "GIT_PROJECT_ROOT": str(forge.world.git_root),
         "GIT_HTTP_EXPORT_ALL": "1",
         "PATH_INFO": url.path,
         "QUERY_STRING": url.query,
-        "REQUEST_METHOD": asked.method,
-        "CONTENT_TYPE": asked.headers.get("content-type", ""),
-        "CONTENT_LENGTH": str(len(asked.body)),
-        "HTTP_CONTENT_ENCODING": asked.headers.get("content-encoding", ""),
-        "GIT_PROTOCOL": asked.headers.get("git-protocol", ""),
+        "REQUEST_METHOD": request.method,
+        "CONTENT_TYPE": request.headers.get("content-type", ""),
+        "CONTENT_LENGTH": str(len(request.body)),
+        "HTTP_CONTENT_ENCODING": request.headers.get("content-encoding", ""),
+        "GIT_PROTOCOL": request.headers.get("git-protocol", ""),
     }
-    told = subprocess.run(
-        ["git", "http-backend"], input=asked.body, env={**os.environ, **variables}, capture_output=True, check=True
+    output = subprocess.run(
+        ["git", "http-backend"], input=request.body, env={**os.environ, **variables}, capture_output=True, check=True
     ).stdout
-    head, _, body = told.partition(b"\r\n\r\n")
+    head, _, body = output.partition(b"\r\n\r\n")
     headers = dict(line.split(": ", 1) for line in head.decode().splitlines())
     return Reply(int(headers.pop("Status", "200").split()[0]), headers, (body,))
 
 
 @contextmanager
-def served(double: GitHubDouble) -> Generator[GitHubDouble]:
-    """The double while the block runs, for threads and processes alike. Fails if an exchange was not as described."""
-    server = Server(double)
-    double.url = f"http://127.0.0.1:{server.server_port}"
+def served(forge: GitHubDouble) -> Generator[GitHubDouble]:
+    """Serve the forge within the context. Fail on exit if any exchange violated the API description."""
+    server = Server(forge)
+    forge.url = f"http://127.0.0.1:{server.server_port}"
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
     try:
-        yield double
+        yield forge
     finally:
         server.shutdown()
         thread.join()
         server.hang_up()
         server.server_close()
-    assert not double.faults, "\n".join(double.faults)
+    assert not forge.faults, "\n".join(forge.faults)
 
 
 if __name__ == "__main__":
