@@ -3,7 +3,7 @@
 import json
 import sys
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
@@ -328,7 +328,8 @@ class _Server(ThreadingMixIn, UnixStreamServer):
 def executions_served(fake: ExecutionDouble, directory: Path) -> Generator[Path]:
     """Serve the fake on a Unix socket and yield the socket's path."""
     path = directory / "control.sock"
-    handler: Callable[..., _Handler] = type("Handler", (_Handler,), {"fake": fake})
+    handler: type[_Handler] = type("Handler", (_Handler,), {})
+    handler.double = fake
     with _Server(str(path), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
