@@ -101,11 +101,11 @@ COMMANDS = {
     "Compatibility with earlier tools": {
         "p2p": (
             "coterie.p2p.commands:p2p",
-            "Submit and follow workflows by the commands of earlier peer-to-peer tools.",
+            "Submit and track workflows with the commands of earlier peer-to-peer tools.",
         ),
         "p2p-workflow": (
             "coterie.p2p.worker_commands:p2p_workflow",
-            "Hand tasks to workers, by the commands of earlier peer-to-peer tools.",
+            "Distribute tasks to workers with the commands of earlier peer-to-peer tools.",
         ),
     },
 }

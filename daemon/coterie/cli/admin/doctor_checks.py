@@ -91,7 +91,7 @@ def _settings(config: Path | None) -> tuple[Check, Settings | None]:
         return Check(
             "settings",
             "fail",
-            error.message.replace("\n", "fix the settings file"),
+            error.message.replace("\n", "; "),
             error.hint or "fix the settings file",
         ), None
     return Check("settings", "ok", str(config) if config else "valid"), settings

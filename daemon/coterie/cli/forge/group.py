@@ -15,11 +15,11 @@ COMMANDS = {
     "Compatibility with earlier tools": {
         "p2p-discover": (
             "coterie.p2p.github_commands:p2p_discover",
-            "Hand the tagged workflows of repositories to workers.",
+            "Submit the tagged workflows in an owner's repositories to workers.",
         ),
         "autoscaler": (
             "coterie.p2p.autoscaler:autoscaler",
-            "Share this machine between GitHub's queue and peer-to-peer work.",
+            "Run queued GitHub jobs on this machine and submit tagged workflows to workers.",
         ),
     },
 }
