@@ -1,4 +1,4 @@
-"""Reads what a command writes, line by line, and shares the event loop with all other work."""
+"""Reads a command's output line by line without starving other tasks on the event loop."""
 
 import os
 import time
@@ -15,29 +15,30 @@ TURN_S_MAX: Final = 0.005
 
 
 class Turns:
-    """Limits the time of a piece of work, which asks after each of its parts whether others must have a turn."""
+    """A time slice for long-running work. Call `yield_if_due` after each unit of work."""
 
     def __init__(self) -> None:
         self._ends_at = time.monotonic() + TURN_S_MAX
 
     async def share(self) -> None:
-        """Lets the other tasks run if this one has for long enough. Not even a cancellation stops the work here."""
+        """Let other tasks run if the time slice has expired. This is not a cancellation point."""
         if time.monotonic() >= self._ends_at:
             await trio.lowlevel.cancel_shielded_checkpoint()
             self._ends_at = time.monotonic() + TURN_S_MAX
 
 
 LINE_CHARS_MAX: Final = 1024 * 1024
-"""A longer line is told in pieces. Commands such as `::set-output` may bring a whole output."""
-READ_BYTES: Final = 64 * 1024  # as much as a pipe holds
+"""Longer lines are delivered in chunks. The limit is high because commands like `::set-output` carry whole outputs."""
+READ_BYTES: Final = 64 * 1024  # the default pipe capacity
 
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """Receives the output of a command: each line, unless `on_block` takes many at once.
+    """The callbacks that receive a command's output.
 
-    `on_block` gets lines with line feeds between them, and answers False if they must come one by one. `cutter` knows
-    where a line may be cut that is too long. `go_on` does a part of the work that a line has left, until there is none.
+    `on_block` is offered a block of newline-separated lines. If it returns False, they go to `on_line` one by one.
+    `split_policy` chooses where to split long lines. `process_pending` does part of the work that a line has queued,
+    and returns False when none remains.
     """
 
     on_line: Callable[[str], None]
@@ -47,17 +48,17 @@ class Listener:
 
 
 class Output:
-    """The read end of a command's pipe; `is_over` once all that could write to it are gone."""
+    """A reader for a command's output pipe. `is_closed` becomes true when all writers have closed the pipe."""
 
     def __init__(self, descriptor: int, listener: Listener) -> None:
-        os.set_blocking(descriptor, False)  # of our end alone
+        os.set_blocking(descriptor, False)  # affects only the read end
         self._descriptor = descriptor
         self._listener = listener
         self._lines = LineSplitter(LINE_CHARS_MAX, listener.cutter)
         self.is_over = False
 
     async def read(self) -> None:
-        """Tells every line until the output is over. Whoever was cancelled in it may call it again: no line is lost."""
+        """Deliver lines until EOF. After a cancellation, it can be called again without losing any line."""
         while not self.is_over:
             try:
                 data = os.read(self._descriptor, READ_BYTES)
@@ -72,26 +73,25 @@ class Output:
                 self.close()
 
     async def _tell(self, blocks: Iterator[str]) -> None:
-        turns = Turns()
+        slicer = Turns()
         for block in blocks:
             if self._listener.on_block(block):
                 continue
             for line in block.split("\n"):
                 self._listener.on_line(line)
-                await turns.share()
+                await slicer.share()
                 while self._listener.go_on():
-                    await turns.share()
+                    await slicer.share()
 
     @asynccontextmanager
     async def being_read(self) -> AsyncGenerator[None]:
-        """Reads it for as long as the context is open."""
+        """Read the output in a background task until the context exits."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.read)
             yield
             nursery.cancel_scope.cancel()
 
     def close(self) -> None:
-        """Reads no more."""
         if not self.is_over:
             self.is_over = True
             os.close(self._descriptor)

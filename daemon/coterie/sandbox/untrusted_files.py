@@ -1,4 +1,4 @@
-"""Reads files, puts folders and removes them where the steps of jobs could do what they liked."""
+"""Safely reads, moves and removes files in directories that job steps may have tampered with."""
 
 import os
 import shutil
@@ -15,7 +15,7 @@ from coterie.sandbox.processes.system_calls import detach_mount
 from coterie.sandbox.processes.users import subordinate_ids
 
 SMALL: Final = 1000
-"""Entries below a folder that are removed sooner by this process than by another."""
+"""Trees with fewer entries than this are faster to remove in this process than with a subprocess."""
 
 _SOURCES: Final = str(Path(__file__).parents[2])
 _TAKE_BACK: Final = """
@@ -27,14 +27,14 @@ take_back(sys.argv[2])
 
 
 def remove_tree(root: Path) -> None:
-    """Removes a folder, be it unwritable, immutable, large, or thousands of folders deep; what is mounted there stays.
+    """Remove a directory tree, even if it is read-only, immutable, large or thousands of levels deep.
 
-    Raises OSError.
+    File systems that are mounted inside it are unmounted and not modified. Raise OSError on failure.
     """
     if not os.path.lexists(root):
         return
-    for place in _mounted_below(root):
-        detach_mount(place)  # or what is there would be emptied
+    for mount_point in _mounted_below(root):
+        detach_mount(mount_point)  # otherwise its content would be deleted
     if is_small(root):
         try:
             shutil.rmtree(root)
@@ -45,14 +45,14 @@ def remove_tree(root: Path) -> None:
 
 
 def is_small(root: Path) -> bool:
-    """Are there few entries below it?"""
+    """Return whether the tree has fewer than SMALL_TREE_ENTRIES entries."""
     count, pending = 0, [str(root)]
     while pending:
         try:
-            with os.scandir(pending.pop()) as found:
-                entries = list(islice(found, SMALL))
+            with os.scandir(pending.pop()) as scan:
+                entries = list(islice(scan, SMALL))
         except OSError:
-            return False  # unreadable, or too deep for a path
+            return False  # unreadable, or the path is too long
         count += len(entries)
         if count >= SMALL:
             return False
@@ -61,87 +61,90 @@ def is_small(root: Path) -> bool:
 
 
 def _remove_by_force(root: Path) -> None:
-    """Removes a folder with programs that know no depth, and that leave this one its interpreter."""
+    """Remove a tree with external programs, which have no depth limit and do not hold this process's GIL."""
     if _run("rm", "-rf", "--", str(root)) == "":
         return
     if os.geteuid() == 0:
         _run("chattr", "-R", "-f", "-i", "-a", str(root))
-    elif subordinate_ids():  # other users of the job have left something
+    elif subordinate_ids():  # the job's other users may own some files
         _run(sys.executable, "-I", "-S", "-c", _TAKE_BACK, _SOURCES, str(root))
     _run("chmod", "-R", "u+rwX", "--", str(root))
-    if refusal := _run("rm", "-rf", "--", str(root)):
-        raise OSError(refusal.splitlines()[0])
+    if error_output := _run("rm", "-rf", "--", str(root)):
+        raise OSError(error_output.splitlines()[0])
 
 
 def _run(*command: str) -> str:
-    """Runs a command and returns its complaint."""
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    return "" if done.returncode == 0 else done.stderr.strip() or f"{command[0]}: exit code {done.returncode}"
+    """Run a command. Return its error message, or an empty string on success."""
+    result = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    return "" if result.returncode == 0 else result.stderr.strip() or f"{command[0]}: exit code {result.returncode}"
 
 
 def _mounted_below(root: Path) -> Iterator[str]:
-    """The mounts below a folder, the innermost first; proc(5)."""
-    start = os.fsencode(os.path.realpath(root)) + b"/"
-    places = [
+    """Yield the mount points under `root`, innermost first. See proc(5)."""
+    prefix = os.fsencode(os.path.realpath(root)) + b"/"
+    mount_points = [
         line.split()[4].decode("unicode_escape").encode("latin-1")
         for line in Path("/proc/self/mountinfo").read_bytes().splitlines()
     ]
-    yield from map(os.fsdecode, sorted((place for place in places if place.startswith(start)), reverse=True))
+    yield from map(
+        os.fsdecode,
+        sorted((mount_point for mount_point in mount_points if mount_point.startswith(prefix)), reverse=True),
+    )
 
 
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def place_folder(finished: Path, top: Path, names: Sequence[str]) -> bool:
-    """Moves `finished` to `top`/`names`, all but the last of which are made; False where something lies there.
+def place_folder(source: Path, top: Path, names: Sequence[str]) -> bool:
+    """Move `source` to the path `top`/`names`, creating its parents. Return False if that path already exists.
 
-    Raises NotADirectoryError where a link is in the place of one of the folders, `top` included, and FileNotFoundError
-    where `top` is gone; what is above it is no step's to change. Both are on one disk.
+    Raise NotADirectoryError if `top` or a parent under it is a symlink, and FileNotFoundError if `top` is missing. The
+    parents of `top` are trusted, because steps cannot modify them. Both paths must be on the same file system.
     """
-    place = os.open(top, _FOLDER)
+    parent_fd = os.open(top, _FOLDER)
     try:
         for name in names[:-1]:
             with suppress(FileExistsError):
-                os.mkdir(name, dir_fd=place)
-            inner = os.open(name, _FOLDER, dir_fd=place)
-            os.close(place)
-            place = inner
+                os.mkdir(name, dir_fd=parent_fd)
+            child_fd = os.open(name, _FOLDER, dir_fd=parent_fd)
+            os.close(parent_fd)
+            parent_fd = child_fd
         try:
-            os.rename(finished, names[-1], dst_dir_fd=place)
+            os.rename(source, names[-1], dst_dir_fd=parent_fd)
         except OSError:
-            os.stat(names[-1], dir_fd=place, follow_symlinks=False)
+            os.stat(names[-1], dir_fd=parent_fd, follow_symlinks=False)
             return False
         return True
     finally:
-        os.close(place)
+        os.close(parent_fd)
 
 
 EVERYWHERE = Path("/")
 
 
 def open_guarded(path: Path, inside: Path) -> BinaryIO | None:
-    """A regular file, open for reading; None where there is none, or where it lies outside of `inside`.
+    """Open a regular file for reading. Return None if there is none, or if it resolves to a path outside `inside`.
 
-    `inside` is free of links.
-    The daemon sees more than a step in its sandbox, so where a link leads is looked up on the file that was found.
-    It is opened after that: a pipe would wait for somebody to write, and devices do things when they are opened.
+    `inside` must be free of symlinks. The daemon can see more than a sandboxed step, so the path is resolved with
+    O_PATH and the resulting file is checked. Only then is it opened, because opening a FIFO blocks and opening a device
+    can have side effects.
     """
     try:
-        place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        path_fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
     except (OSError, ValueError):  # ValueError: a NUL in the path
         return None
     try:
-        found = f"/proc/self/fd/{place}"
-        is_plain = stat.S_ISREG(os.fstat(place).st_mode)
-        return open(found, "rb") if is_plain and Path(os.readlink(found)).is_relative_to(inside) else None
+        proc_path = f"/proc/self/fd/{path_fd}"
+        is_regular = stat.S_ISREG(os.fstat(path_fd).st_mode)
+        return open(proc_path, "rb") if is_regular and Path(os.readlink(proc_path)).is_relative_to(inside) else None
     except OSError:
         return None
     finally:
-        os.close(place)
+        os.close(path_fd)
 
 
 def read_guarded(path: Path, inside: Path, bytes_max: int) -> bytes | None:
-    """The first `bytes_max` + 1 bytes of such a file; None where there is none."""
+    """Return the first `bytes_max` + 1 bytes of a file, or None if `open_guarded` rejects it."""
     file = open_guarded(path, inside)
     if file is None:
         return None

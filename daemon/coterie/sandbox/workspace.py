@@ -1,4 +1,4 @@
-"""The folders of one attempt: made fresh, and removed with all that the steps left in them."""
+"""The directories of one job attempt. They are created empty and removed with everything that the steps left."""
 
 import os
 import re
@@ -18,7 +18,7 @@ from coterie.system.disk import disk_errors
 
 @dataclass(frozen=True, slots=True)
 class Workspace:
-    """The folders of one attempt. `files` holds scripts, environment files and the event; the rest belongs to steps."""
+    """The directories of one attempt. `files` holds scripts, environment files and the event; steps own the others."""
 
     root: Path
 
@@ -29,7 +29,7 @@ class Workspace:
 
     @property
     def home(self) -> Path:
-        """HOME: a step's dot files neither meet the user's nor stay."""
+        """HOME. It keeps a step's dotfiles temporary and separate from the user's."""
         return self.root / "home"
 
     @property
@@ -39,7 +39,7 @@ class Workspace:
 
     @property
     def system_temp(self) -> Path:
-        """The /tmp of steps that have one of their own."""
+        """The directory that sandboxed steps see as /tmp."""
         return self.root / "system-tmp"
 
     @property
@@ -49,20 +49,20 @@ class Workspace:
 
     @property
     def actions(self) -> Path:
-        """The actions of other repositories."""
+        """The directory for actions from other repositories."""
         return self.root / "actions"
 
     @property
     def files(self) -> Path:
-        """The files that the runner and the steps exchange."""
+        """The directory for files that the runner and the steps exchange."""
         return self.root / "workflow"
 
 
 class Workspaces:
-    """Gives out the workspaces below `work_dir`: 1, 2 and so on.
+    """An allocator of workspaces under `work_dir`, named 1, 2 and so on.
 
-    The names are used again, so that a job mostly finds itself where it was the last time: tools name their caches by
-    absolute paths below HOME. And they are short: sockets below TMPDIR have 107 bytes for their path.
+    Names are reused so that a job usually gets the same path as before, because tools key their caches by absolute
+    paths under HOME. They are short because the path of a socket under TMPDIR is limited to 107 bytes.
     """
 
     def __init__(self, work_dir: Path) -> None:
@@ -71,9 +71,9 @@ class Workspaces:
 
     @contextmanager
     def one(self) -> Generator[Workspace]:
-        """The first that no other job has, and that no other job has left behind."""
-        places = (self._work_dir / str(number) for number in count(1))
-        root = next(place for place in places if place not in self._taken and not place.exists())
+        """Reserve the first workspace that is not in use and does not exist on disk."""
+        candidates = (self._work_dir / str(number) for number in count(1))
+        root = next(candidate for candidate in candidates if candidate not in self._taken and not candidate.exists())
         self._taken.add(root)
         try:
             yield Workspace(root)
@@ -82,11 +82,11 @@ class Workspaces:
 
 
 def make_workspace(workspace: Workspace) -> None:
-    """Makes the folders, empty. Raises DiskFailed."""
+    """Create the workspace's directories, empty. Raise DiskFailed on failure."""
     with disk_errors(workspace.root):
         if workspace.root.exists():
             remove_tree(workspace.root)
-        for folder in (
+        for directory in (
             workspace.source,
             workspace.home,
             workspace.temp,
@@ -94,20 +94,20 @@ def make_workspace(workspace: Workspace) -> None:
             workspace.actions,
             workspace.files,
         ):
-            folder.mkdir(parents=True, mode=0o700)
+            directory.mkdir(parents=True, mode=0o700)
         workspace.system_temp.mkdir()
         workspace.system_temp.chmod(0o1777)
 
 
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
-"""How GitHub lets repositories be called."""
+"""The repository names that GitHub allows."""
 
 
 def link_by_name(workspace: Workspace, repository: str) -> None:
-    """Lets scripts go to `../thing` in the repository ann/thing: GitHub names the workspace after it.
+    """Create a symlink so that `../thing` works in the repository ann/thing. GitHub names the workspace after it.
 
-    The folder itself cannot bear the name, since actions in containers find it as /github/workspace. Called once all
-    other folders are there: none of them gives way to the link.
+    The directory itself cannot have that name, because container actions expect it at /github/workspace. Call this
+    after creating all other directories, so that they take precedence over the symlink.
     """
     name = repository.rpartition("/")[2]
     if _NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):
@@ -118,9 +118,9 @@ REMOVED: Final = "removed"
 
 
 class Removal:
-    """Removes workspaces; a large one in the background, where there is one, so that its job need not wait for it.
+    """A remover of workspaces. Large ones are removed in the background, if enabled, so that jobs need not wait.
 
-    With `leaves_large` those remain in the folder REMOVED, for who comes after this process.
+    With `leaves_large`, large workspaces are left in TRASH_DIR for a later process to remove.
     """
 
     def __init__(self, work_dir: Path, leaves_large: bool = False) -> None:
@@ -130,7 +130,9 @@ class Removal:
 
     @asynccontextmanager
     async def in_background(self) -> AsyncGenerator[None]:
-        """While it is open, large workspaces are removed beside the jobs, those of before first."""
+        """Remove large workspaces in the background while the context is open, starting with those already in the
+        trash.
+        """
         async with trio.open_nursery() as nursery:
             self._background = nursery
             for leftover in self._leftovers():
@@ -142,13 +144,13 @@ class Removal:
                 nursery.cancel_scope.cancel()
 
     def set_aside(self, root: Path) -> Path:
-        """Makes room where a folder was; it remains to be removed."""
+        """Move a directory to the trash, freeing its path, and return its new path."""
         self._aside.mkdir(exist_ok=True, mode=0o700)
-        aside = Path(tempfile.mkdtemp(dir=self._aside))
-        return root.rename(aside / root.name)
+        trash_entry = Path(tempfile.mkdtemp(dir=self._aside))
+        return root.rename(trash_entry / root.name)
 
     async def remove_leftover(self, root: Path) -> None:
-        """Removes what another process left here, or sets it aside for the background."""
+        """Remove a directory that another process left behind, or move it to the trash if it is large."""
         if root == self._aside:
             return
         if await trio.to_thread.run_sync(is_small, root):
@@ -160,23 +162,23 @@ class Removal:
         return list(self._aside.iterdir()) if self._aside.is_dir() else []
 
     async def remove(self, workspace: Workspace) -> None:
-        """Removes the folders, also while the caller is being cancelled."""
+        """Remove a workspace. The call is shielded from cancellation."""
         with trio.CancelScope(shield=True):
             can_wait = self._leaves_large or self._background is not None
             if not can_wait or await trio.to_thread.run_sync(is_small, workspace.root):
                 await trio.to_thread.run_sync(remove_tree, workspace.root)
                 return
-            aside = self.set_aside(workspace.root).parent
+            trash_entry = self.set_aside(workspace.root).parent
             if self._background is not None:
-                self._background.start_soon(_remove_later, aside)
+                self._background.start_soon(_remove_later, trash_entry)
 
 
-async def _remove_later(folder: Path) -> None:
-    """Removes what was set aside. What cannot be removed now may be when the daemon starts again."""
+async def _remove_later(directory: Path) -> None:
+    """Remove a directory from the trash. A failure is retried when the daemon next starts."""
     try:
-        await trio.to_thread.run_sync(remove_tree, folder, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(remove_tree, directory, abandon_on_cancel=True)
     except OSError as error:
-        import structlog  # takes longer than many a job
+        import structlog  # lazy: the import takes longer than many jobs
 
         log = structlog.get_logger(__name__)
-        log.warning("a workspace cannot be removed", folder=str(folder), reason=str(error))
+        log.warning("cannot remove a workspace", directory=str(directory), reason=str(error))

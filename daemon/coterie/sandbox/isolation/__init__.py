@@ -1,1 +1,1 @@
-"""Starts the processes of jobs, behind the best walls that work here and within the limits of the settings."""
+"""Job isolation: starts job processes in the strongest available sandbox, with the configured resource limits."""

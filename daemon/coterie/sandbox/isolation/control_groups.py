@@ -1,6 +1,6 @@
-"""Limits that the kernel keeps for a whole job: control groups, where this daemon may make some.
+"""Per-job resource limits enforced through cgroups, if the daemon is allowed to create them.
 
-Source: docs.kernel.org, admin-guide/cgroup-v2.html and cgroup-v1. A systemd unit allows it with `Delegate=`.
+A systemd unit grants this with `Delegate=`. Source: docs.kernel.org, admin-guide/cgroup-v2.html and cgroup-v1.
 """
 
 import os
@@ -21,14 +21,14 @@ _PERIOD_US: Final = 100_000
 
 @dataclass(frozen=True, slots=True)
 class ControlGroup:
-    """Files of one job's groups: where it joins them, and where the kernel counts what it killed for want of memory."""
+    """A job's cgroups, as the paths of their `cgroup.procs` files and of the files that count OOM kills."""
 
     joins: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
 
 
 class ControlGroups:
-    """Makes a group for each job below `parents`, which are by controller, or all one in the second version."""
+    """A factory for per-job cgroups. `parents` maps controllers to parent cgroups, which are all the same in v2."""
 
     def __init__(self, parents: Mapping[str, Path]) -> None:
         self._parents = parents
@@ -37,79 +37,89 @@ class ControlGroups:
 
     @contextmanager
     def one(self, job: str, limits: Limits) -> Generator[ControlGroup]:
-        """A group for a job; an empty one where none can be made. It goes with its last process."""
+        """Create a job's cgroups, and remove them on exit. Yield an empty ControlGroup if they cannot be created."""
         name = f"{_PREFIX}{os.getpid()}-{job}"
         unified = len(set(self._parents.values())) == 1
-        wanted = {"cpu": limits.cpus, "memory": limits.memory, "pids": limits.processes}
-        folders = {each: parent / name for each, parent in self._parents.items() if unified or wanted[each]}
+        requested = {"cpu": limits.cpus, "memory": limits.memory, "pids": limits.processes}
+        directories = {
+            controller: parent / name
+            for controller, parent in self._parents.items()
+            if unified or requested[controller]
+        }
         try:
-            for folder in set(folders.values()):
-                folder.mkdir()
-            for file, value in _settings(folders, limits, unified):
+            for directory in set(directories.values()):
+                directory.mkdir()
+            for file, value in _settings(directories, limits, unified):
                 file.write_text(value)
             events = "memory.events" if unified else "memory.oom_control"
             group = ControlGroup(
-                joins=tuple(str(folder / "cgroup.procs") for folder in set(folders.values())),
-                events=(str(folders["memory"] / events),) if folders and limits.memory else (),
+                joins=tuple(str(directory / "cgroup.procs") for directory in set(directories.values())),
+                events=(str(directories["memory"] / events),) if directories and limits.memory else (),
             )
         except OSError:
-            group = ControlGroup()  # the supervisor looks after the limits itself
+            group = ControlGroup()  # the supervisor enforces the limits by polling instead
         try:
             yield group
         finally:
-            for folder in set(folders.values()):
-                with suppress(OSError):  # what could not be killed still lives there
-                    folder.rmdir()
+            for directory in set(directories.values()):
+                with suppress(OSError):  # it still contains a process that could not be killed
+                    directory.rmdir()
 
 
 def _sweep(parent: Path) -> None:
-    """Removes the groups of processes that were killed."""
-    for left in parent.glob(f"{_PREFIX}*-*"):
-        if not Path("/proc", left.name.removeprefix(_PREFIX).partition("-")[0]).exists():
+    """Remove the cgroups left behind by Coterie processes that were killed."""
+    for group_dir in parent.glob(f"{_PREFIX}*-*"):
+        if not Path("/proc", group_dir.name.removeprefix(_PREFIX).partition("-")[0]).exists():
             with suppress(OSError):
-                left.rmdir()
+                group_dir.rmdir()
 
 
-def _settings(folders: Mapping[str, Path], limits: Limits, unified: bool) -> Generator[tuple[Path, str]]:
-    if folders and limits.memory:
-        yield folders["memory"] / ("memory.max" if unified else "memory.limit_in_bytes"), str(limits.memory)
-    if folders and limits.processes:
-        yield folders["pids"] / "pids.max", str(limits.processes + SPARE_PROCESSES)
-    if folders and limits.cpus:
+def _settings(directories: Mapping[str, Path], limits: Limits, unified: bool) -> Generator[tuple[Path, str]]:
+    if directories and limits.memory:
+        yield directories["memory"] / ("memory.max" if unified else "memory.limit_in_bytes"), str(limits.memory)
+    if directories and limits.processes:
+        yield directories["pids"] / "pids.max", str(limits.processes + SPARE_PROCESSES)
+    if directories and limits.cpus:
         quota_us = round(limits.cpus * _PERIOD_US)
         if unified:
-            yield folders["cpu"] / "cpu.max", f"{quota_us} {_PERIOD_US}"
+            yield directories["cpu"] / "cpu.max", f"{quota_us} {_PERIOD_US}"
         else:
-            yield folders["cpu"] / "cpu.cfs_quota_us", str(quota_us)
+            yield directories["cpu"] / "cpu.cfs_quota_us", str(quota_us)
 
 
-def find_control_groups(root: Path = _ROOT, own: Path = Path("/proc/self/cgroup")) -> ControlGroups:
-    """Finds the groups below this process's own ones, if it may make any there."""
+def find_control_groups(root: Path = _ROOT, cgroup_file: Path = Path("/proc/self/cgroup")) -> ControlGroups:
+    """Return a factory that creates cgroups under this process's own. It creates none if that is not permitted."""
     paths: dict[str, str] = {}
     with suppress(OSError):
-        for line in own.read_text().splitlines():
+        for line in cgroup_file.read_text().splitlines():
             _, controllers, path = line.split(":", 2)
             paths.update(dict.fromkeys(controllers.split(","), path.strip("/")))
-    apart = {name: root / name / paths.get(name, "") for name in CONTROLLERS}
-    if all(os.access(folder, os.W_OK) and (folder / "cgroup.procs").exists() for folder in apart.values()):
-        return ControlGroups(apart)
-    folder = root / paths.get("", "")
-    return ControlGroups(dict.fromkeys(CONTROLLERS, folder) if _opened(folder) else {})
+    v1_parents = {name: root / name / paths.get(name, "") for name in CONTROLLERS}
+    if all(
+        os.access(directory, os.W_OK) and (directory / "cgroup.procs").exists() for directory in v1_parents.values()
+    ):
+        return ControlGroups(v1_parents)
+    directory = root / paths.get("", "")
+    return ControlGroups(dict.fromkeys(CONTROLLERS, directory) if _opened(directory) else {})
 
 
-def _opened(folder: Path) -> bool:
-    """Lets groups below one have limits. Only processes of this program may be in it: they move one further down."""
+def _opened(directory: Path) -> bool:
+    """Enable the controllers for the children of a v2 cgroup, and return whether that succeeded.
+
+    A cgroup that distributes resources cannot contain processes. If this process is the only member, it moves into a
+    child cgroup.
+    """
     try:
-        if not set(CONTROLLERS) <= set((folder / "cgroup.controllers").read_text().split()):
+        if not set(CONTROLLERS) <= set((directory / "cgroup.controllers").read_text().split()):
             return False
-        if set(CONTROLLERS) <= set((folder / "cgroup.subtree_control").read_text().split()):
-            return os.access(folder, os.W_OK)
-        inside = (folder / "cgroup.procs").read_text().split()
-        if inside != [str(os.getpid())]:
+        if set(CONTROLLERS) <= set((directory / "cgroup.subtree_control").read_text().split()):
+            return os.access(directory, os.W_OK)
+        pids = (directory / "cgroup.procs").read_text().split()
+        if pids != [str(os.getpid())]:
             return False
-        (folder / "daemon").mkdir(exist_ok=True)
-        (folder / "daemon" / "cgroup.procs").write_text(inside[0])
-        (folder / "cgroup.subtree_control").write_text(" ".join(f"+{name}" for name in CONTROLLERS))
+        (directory / "daemon").mkdir(exist_ok=True)
+        (directory / "daemon" / "cgroup.procs").write_text(pids[0])
+        (directory / "cgroup.subtree_control").write_text(" ".join(f"+{name}" for name in CONTROLLERS))
     except OSError:
         return False
     return True

@@ -1,4 +1,4 @@
-"""Finds the level of isolation that the worker's settings ask for, and that works here."""
+"""Isolation levels and settings, and the sandbox configuration derived from them."""
 
 import os
 import shutil
@@ -20,21 +20,21 @@ from coterie_protocols.names import OFFLINE_LABEL
 
 Level = Literal["bwrap", "landlock", "host"]
 Wanted = Literal["auto", "walled", "bwrap", "landlock", "host"]
-"""The level that the settings ask for: one by name, the best that works (auto), or the best that has walls (walled)."""
+"""The configured level: a specific one, the best available (`auto`), or the best that has a sandbox (`walled`)."""
 MEANING: Final[Mapping[Level, str]] = {
-    "bwrap": "namespaces of its own; changes to the machine end with the job; its users' files are out of sight",
-    "landlock": "the machine read-only, its users' files and this daemon's out of reach; processes can be seen",
-    "host": "folders of its own, and nothing else",
+    "bwrap": "private namespaces; changes to the host are discarded when the job ends; users' files are hidden",
+    "landlock": "the host is read-only; users' files and the daemon's files are inaccessible; processes are visible",
+    "host": "separate directories only, no sandbox",
 }
 Network = bool | Literal["own"]
-"""The network of steps: that of the machine, none, or one of the job's own."""
+"""The network that steps use: the host's (True), none (False), or a private one for each job (`own`)."""
 GATEWAY: Final = "slirp4netns"
-"""The program that connects a network of a job's own with the outside; its package is called the same."""
+"""The program that connects a job's private network to the outside. Its package has the same name."""
 _PRIVATE: Final = frozenset({"/tmp", "/var/tmp"})
-_NEVER_HIDDEN: Final = _PRIVATE | {"/"}  # a socket may lie there; jobs have their own /tmp
+_NEVER_HIDDEN: Final = _PRIVATE | {"/"}  # may contain a socket; jobs get a private /tmp anyway
 _HIDDEN: Final = ("/home", "/root", "/run")
 _MACHINE: Final = ("/usr", "/etc", "/var", "/opt", "/srv", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
-"""The folders to which packages are installed."""
+"""The directories that packages are installed into."""
 _USERS: Final = Path("/etc/passwd")
 _STATE: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
@@ -43,30 +43,35 @@ _SYSCTLS: Final = (
     ("kernel/apparmor_restrict_unprivileged_userns", "1", "0"),
     ("user/max_user_namespaces", "0", "15000"),
 )
-"""Kernel switches that keep ordinary users from namespaces: name, the value that forbids them, one that allows them."""
+"""Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
 KERNEL_SWITCHES: Final = tuple(switch for switch, _, _ in _SYSCTLS)
-_TUNNEL: Final = "let the daemon use /dev/net/tun (for the service: PrivateDevices=no)"
-_ELSE: Final = "use Linux 5.12 or later, and in a container allow namespaces and mounts of /proc"
+_TUNNEL: Final = "give the daemon access to /dev/net/tun (for the systemd service: PrivateDevices=no)"
+_ELSE: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
 
 class IsolationFailed(UserError):
-    """The level that was asked for does not work here."""
+    """The requested isolation level is not available on this machine."""
 
     code = "isolation-failed"
 
 
 class NotConfined(IsolationFailed):
-    """The walls or limits of one job cannot be put up, though they could when it was tried: none of its steps ran."""
+    """A job's sandbox or limits could not be set up, although the probe succeeded earlier. No step has run."""
 
-    def __init__(self, why: str) -> None:
-        message = f"this machine can no longer isolate jobs as it could when that was tried: {why}"
-        super().__init__(message, "restart the daemon, or the run: it then looks for what works, and says what to do")
-        self.why = why
+    def __init__(self, reason: str) -> None:
+        message = f"job isolation worked when it was probed, but now fails on this machine: {reason}"
+        super().__init__(
+            message, "restart the daemon or the run to probe the isolation levels again and get a suggested fix"
+        )
+        self.why = reason
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The limits of one job; 0 is no limit. `memory` and `disk` are bytes, `files` are open ones of each process."""
+    """A job's resource limits, where 0 means unlimited.
+
+    `memory` and `disk` are in bytes. `files` is the number of open files per process.
+    """
 
     cpus: float = 0.0
     memory: int = 0
@@ -77,11 +82,11 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Confinement:
-    """The arguments of `system.processes.confinement.confine`, which the supervisor of one job applies to itself.
+    """The sandbox and limits that a job's supervisor applies to itself: the arguments of `fork_server.confine`.
 
-    `gateway` is a program, and empty where there has to be one and is none. `layered` are the folders that a job may
-    change for itself; `owned` has copies of the machine's that belong to this user, and `subordinate` the ids for other
-    users of the job.
+    `slirp_program` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is
+    not needed. `overlay_dirs` are the directories that get a private writable overlay. `skeleton_dir` holds copies of
+    the system directories that this user owns. `subordinate` holds the subordinate IDs for the job's other users.
     """
 
     level: Level = "host"
@@ -99,18 +104,20 @@ class Confinement:
     limits: Limits = Limits()
 
     def arguments(self) -> tuple[object, ...]:
-        """The values in the order in which they are sent."""
-        return (*(getattr(self, each.name) for each in fields(self)[:-1]), astuple(self.limits))
+        """Return the field values in the order that the fork server expects."""
+        return (*(getattr(self, definition.name) for definition in fields(self)[:-1]), astuple(self.limits))
 
     @property
     def reach(self) -> str:
-        """The network that steps have, and whose abstract sockets they reach there."""
+        """A description of the steps' network, including whether the host's abstract sockets are reachable."""
         if not self.network:
             return "none"
         if self.gateway is not None:
-            return f"the job's own, with a way out by {GATEWAY}"
-        kept_apart = self.level != "host" and keeps_abstract_sockets()
-        return "this machine's" + ("" if kept_apart else ", with the abstract sockets of the daemon's user")
+            return f"private to the job, with outbound access through {GATEWAY}"
+        has_scoped_sockets = self.level != "host" and keeps_abstract_sockets()
+        return "shared with the host" + (
+            "" if has_scoped_sockets else ", including the abstract sockets of the daemon's user"
+        )
 
 
 NOT_CONFINED: Final = Confinement()
@@ -118,9 +125,9 @@ NOT_CONFINED: Final = Confinement()
 
 @dataclass(frozen=True, slots=True)
 class IsolationSettings:
-    """The owner's settings for isolation.
+    """The machine's isolation settings.
 
-    `hidden` are the daemon's own folders; `shown` are others below hidden ones, which steps may read all the same.
+    `hidden` lists the daemon's directories. `shown` lists directories inside hidden ones that steps may still read.
     """
 
     level: Wanted = "host"
@@ -131,9 +138,10 @@ class IsolationSettings:
 
 @dataclass(frozen=True, slots=True)
 class Isolation:
-    """The level that works here; `refused` says of each better level why it does not.
+    """The isolation level in effect. `rejected` maps each stronger level to the reason why it is unavailable.
 
-    Where `walled` was wanted and no walls work, `takes_jobs` is False: the machine does everything else.
+    If `walled` was requested and no sandbox is available, `accepts_jobs` is False. The machine's other roles are not
+    affected.
     """
 
     confinement: Confinement
@@ -143,104 +151,112 @@ class Isolation:
 
     @property
     def level(self) -> Level:
-        """The level of all jobs."""
+        """The isolation level that applies to all jobs."""
         return self.confinement.level
 
     @property
     def meaning(self) -> str:
-        """Describes the level's effect on the machine."""
+        """A description of what jobs can access at this level."""
         return f"{MEANING[self.level]}; network: {self.confinement.reach}"
 
     def __str__(self) -> str:
         level = self.level if self.takes_jobs else "none"
-        return level + "".join(f"; {better} does not work here: {why}" for better, why in self.refused.items())
+        return level + "".join(f"; {better} is not available: {reason}" for better, reason in self.refused.items())
 
     @property
     def problem(self) -> str:
-        """A warning for the machine's owner; empty if jobs have walls, or a setting names their level."""
-        tried = "; ".join(f"{level}: {why}" for level, why in self.refused.items())
+        """A warning for the machine's owner. Empty if jobs are sandboxed or the level was chosen explicitly."""
+        reasons = "; ".join(f"{level}: {reason}" for level, reason in self.refused.items())
         if not self.takes_jobs:
-            return f"this machine takes no jobs: `isolation: walled` is set, and no walls work here ({tried})"
+            return (
+                "this machine accepts no jobs: `isolation: walled` requires a sandbox, but none is available "
+                f"({reasons})"
+            )
         if self.wanted == "auto" and self.level == "host":
-            return f"jobs are not isolated, and may do whatever the daemon's user may ({tried})"
+            return f"jobs are not isolated and have all the permissions of the daemon's user ({reasons})"
         return ""
 
     @property
     def remedy(self) -> str:
-        """Tells the owner how to solve the `problem`, or how to get a better level."""
+        """A hint that explains how to fix `problem` or enable a stronger level."""
         if not self.refused:
             return ""
-        less = "may do what its user may: `isolation: host`"
+        fallback = "have the permissions of the daemon's user: `isolation: host`"
         if self.confinement.gateway is not None:
-            less = "use this machine's network: `job_network: true`"
-        accepted = f". Or accept that jobs {less}" if self.problem else ""
-        return f"{remedy(self.confinement.gateway)}; then restart the daemon{accepted}"
+            fallback = "share the host's network: `job_network: true`"
+        alternative = f". Or accept that jobs {fallback}" if self.problem else ""
+        return f"{remedy(self.confinement.gateway)}; then restart the daemon{alternative}"
 
     @property
     def labels(self) -> tuple[str, ...]:
-        """Labels that a peer can serve with it."""
+        """The runner labels that this level lets a peer offer."""
         return (OFFLINE_LABEL,) if self.level == "bwrap" else ()
 
     def of_job(self, workspace: Workspace, limits: Limits, network: bool) -> Confinement:
-        """The confinement of the job that lives there. Raises IsolationFailed where no job may run."""
+        """Return the confinement for the job that uses `workspace`. Raise IsolationFailed if no jobs are accepted."""
         if not self.takes_jobs:
             raise IsolationFailed(self.problem, self.remedy)
-        mine, folder = self.confinement, os.path.realpath(workspace.root)
-        tmp = os.path.join(folder, workspace.system_temp.name)
-        hidden = tuple(path for path in mine.hidden if os.path.isdir(path))  # another Coterie may be new here
-        layered = tuple(path for path in mine.layered if os.path.isdir(path))  # a toolchain may be gone
-        online = mine.network and network
-        return replace(mine, folder=folder, tmp=tmp, hidden=hidden, layered=layered, limits=limits, network=online)
+        base, job_dir = self.confinement, os.path.realpath(workspace.root)
+        tmp = os.path.join(job_dir, workspace.system_temp.name)
+        hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
+        overlay_dirs = tuple(path for path in base.layered if os.path.isdir(path))  # a toolchain may have been removed
+        online = base.network and network
+        return replace(
+            base, folder=job_dir, tmp=tmp, hidden=hidden, layered=overlay_dirs, limits=limits, network=online
+        )
 
 
-def candidates(wanted: Wanted) -> tuple[Level, ...]:
-    """The levels that may be taken, best first."""
-    match wanted:
+def candidates(requested: Wanted) -> tuple[Level, ...]:
+    """Return the acceptable levels, strongest first."""
+    match requested:
         case "auto":
             return "bwrap", "landlock", "host"
         case "walled":
             return "bwrap", "landlock"
         case _:
-            return (wanted,)
+            return (requested,)
 
 
 def confinement_for(settings: IsolationSettings, work_dir: Path, search_path: str) -> Confinement:
-    """Collects the folders to hide from all jobs, and the parts to show: toolchains, the search path, and Python."""
+    """Build the confinement shared by all jobs: the directories to hide, and the paths to expose inside them.
+
+    Toolchains, the directories on the search path, and Python are exposed.
+    """
     homes = user_homes()
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
-    own = (*homes, runtime, str(work_dir), *map(str, settings.hidden))
-    folders = (*_HIDDEN, *own, *map(str, _data_dirs()))
-    hidden = {os.path.realpath(path) for path in folders if path} - _NEVER_HIDDEN
-    toolchains, parts = toolchain_folders(homes)
+    private_dirs = (*homes, runtime, str(work_dir), *map(str, settings.hidden))
+    dirs_to_hide = (*_HIDDEN, *private_dirs, *map(str, _data_dirs()))
+    hidden = {os.path.realpath(path) for path in dirs_to_hide if path} - _NEVER_HIDDEN
+    toolchains, read_only_paths = toolchain_folders(homes)
     needed = (
         *map(str, settings.shown),
         *(installation_of(path) for path in search_path.split(":") if path.startswith("/")),
-        *(*toolchains, *parts),
+        *(*toolchains, *read_only_paths),
         *(sys.prefix, sys.base_prefix),
         *(str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols)),
         os.path.dirname(os.path.realpath("/etc/resolv.conf")),
     )
     covered = hidden | _PRIVATE
     shown = {path for path in map(os.path.realpath, needed) if _is_below(path, covered) and path not in covered}
-    changing = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
-    changing = {path for path in changing if not _is_below(path, changing)}
-    shown -= {path for path in shown if _is_below(path, changing)}  # they come with what is around them
+    overlay_dirs = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
+    overlay_dirs = {path for path in overlay_dirs if not _is_below(path, overlay_dirs)}
+    shown -= {path for path in shown if _is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
     if os.geteuid() == 0:
-        machine = {path for path in _MACHINE if os.path.isdir(path) and not os.path.islink(path)}
-        changing = {path for path in changing if not _is_below(path, machine)} | machine
+        system_dirs = {path for path in _MACHINE if os.path.isdir(path) and not os.path.islink(path)}
+        overlay_dirs = {path for path in overlay_dirs if not _is_below(path, system_dirs)} | system_dirs
     return Confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),
-        layered=tuple(sorted(changing)),
+        layered=tuple(sorted(overlay_dirs)),
         network=bool(settings.network),
         gateway=shutil.which(GATEWAY, path=search_path) or "" if settings.network == "own" else None,
     )
 
 
 def _data_dirs() -> Iterator[Path]:
-    """The folders where any Coterie of this machine keeps its key and its data, unless its settings name another.
+    """Yield the default data directories, which hold keys and data, of every Coterie installation on this machine.
 
-    Users of a directory service are left out: there may be thousands, and a look at each home may mount it.
+    Users from a directory service are skipped: there can be thousands, and accessing a home may trigger an automount.
     """
     yield SYSTEM_DATA_DIR
     bases = {user_data_dir().parent}
@@ -252,19 +268,19 @@ def _data_dirs() -> Iterator[Path]:
         yield from (base / name for name in _DATA_DIRS)
 
 
-def _is_below(path: str, folders: Iterable[str]) -> bool:
-    return any(path.startswith(folder + "/") for folder in folders)
+def _is_below(path: str, directories: Iterable[str]) -> bool:
+    return any(path.startswith(directory + "/") for directory in directories)
 
 
-def remedy(gateway: str | None) -> str:
-    """The switches to turn, where it is these that deny namespaces. For `gateway` see `Confinement`."""
-    if gateway == "":
+def remedy(slirp_program: str | None) -> str:
+    """Return a hint for enabling the sandbox, such as the sysctls to change. For `slirp_program`, see `Confinement`."""
+    if slirp_program == "":
         return "apt install slirp4netns"
-    return " and ".join(_switches(Path("/proc/sys"))) or (f"{_TUNNEL}, or else {_ELSE}" if gateway else _ELSE)
+    return " and ".join(_switches(Path("/proc/sys"))) or (f"{_TUNNEL}, or {_ELSE}" if slirp_program else _ELSE)
 
 
-def _switches(folder: Path) -> Iterator[str]:
-    for switch, harmful, harmless in _SYSCTLS:
-        file = folder / switch
-        if file.exists() and file.read_text().strip() == harmful:
-            yield f"sysctl -w {switch.replace('/', '.')}={harmless}"
+def _switches(sysctl_dir: Path) -> Iterator[str]:
+    for name, denying_value, allowing_value in _SYSCTLS:
+        file = sysctl_dir / name
+        if file.exists() and file.read_text().strip() == denying_value:
+            yield f"sysctl -w {name.replace('/', '.')}={allowing_value}"

@@ -1,4 +1,4 @@
-"""Finds the best isolation that works here by trying it: a kernel may have it and still deny it."""
+"""Selects the strongest working isolation level by probing, because a kernel can support a feature but deny its use."""
 
 import os
 import tempfile
@@ -33,78 +33,83 @@ async def find_isolation(
     confinement: Confinement,
     supervisors: Supervisors,
     work_dir: Path,
-    kept: KeptTrial | None = None,
+    probe_cache: KeptTrial | None = None,
 ) -> Isolation:
-    """The level that the settings name, or the best that works. Raises IsolationFailed where the one named does not.
+    """Return the configured level, or the strongest that works. Raise IsolationFailed if the configured one fails.
 
-    What is `kept` of an earlier trial counts for what would be tried first.
+    A result in `probe_cache` is only used for the first candidate.
     """
-    refused: dict[Level, str] = {}
-    for each in _tries(confinement, settings.level):
-        found = Isolation(each, refused, settings.level)
-        if kept is not None and not refused and kept.take(each):
-            return found
-        why = await refusal(found, supervisors, work_dir)
-        if why is None:
-            refused.pop(each.level, None)
-            return found
-        refused[each.level] = why
+    rejected: dict[Level, str] = {}
+    for candidate in _tries(confinement, settings.level):
+        isolation = Isolation(candidate, rejected, settings.level)
+        if probe_cache is not None and not rejected and probe_cache.take(candidate):
+            return isolation
+        reason = await refusal(isolation, supervisors, work_dir)
+        if reason is None:
+            rejected.pop(candidate.level, None)
+            return isolation
+        rejected[candidate.level] = reason
     if settings.level == "walled":
-        return Isolation(confinement, refused, "walled", takes_jobs=False)
-    hint = "`isolation: auto` takes the best level that works; `coterie doctor` tells which that is."
+        return Isolation(confinement, rejected, "walled", takes_jobs=False)
+    hint = "set `isolation: auto` to use the strongest available level; `coterie doctor` shows which one that is"
     if confinement.gateway is not None:
         hint = f"{remedy(confinement.gateway)}; or set `job_network: true`"
     raise IsolationFailed(
-        "; ".join(f"isolation {level} does not work here: {why}" for level, why in refused.items()), hint
+        "; ".join(f"isolation {level} is not available: {reason}" for level, reason in rejected.items()), hint
     )
 
 
-def _tries(confinement: Confinement, wanted: Wanted) -> Iterator[Confinement]:
-    """The ways to try, best first. Not every file system can have layers, for example not one of a container."""
-    for level in candidates(wanted):
+def _tries(confinement: Confinement, requested: Wanted) -> Iterator[Confinement]:
+    """Yield the confinements to probe, strongest first.
+
+    Some file systems, such as a container's, do not support overlay mounts, so `bwrap` is also tried without them.
+    """
+    for level in candidates(requested):
         if level == "bwrap" and confinement.layered:
             yield replace(confinement, level=level)
         yield replace(confinement, level=level, layered=())
 
 
 async def refusal(isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:
-    """The reason why a level is out of the question; None if it works."""
+    """Return the reason why an isolation level cannot be used, or None if it works."""
     confinement = isolation.confinement
     if isolation.level != "bwrap" and not confinement.network:
-        return "it cannot keep steps from the network, as job_network asks"
+        return "it cannot block network access, which job_network requires"
     if isolation.level != "bwrap" and confinement.gateway is not None:
-        return "it cannot give jobs a network of their own, as job_network asks"
+        return "it cannot give jobs a private network, which job_network requires"
     if confinement.gateway == "":
-        return f"`job_network: own` needs {GATEWAY}, which is not installed"
+        return f"`job_network: own` requires {GATEWAY}, which is not installed"
     if isolation.level == "host":
         return None
-    with tempfile.TemporaryDirectory(prefix="try-", dir=work_dir) as folder:
-        own = Workspace(Path(folder) / "own")
-        make_workspace(own)
-        (Path(folder) / "other").touch()
-        walls = isolation.of_job(own, Limits(), network=True)
+    with tempfile.TemporaryDirectory(prefix="try-", dir=work_dir) as probe_dir:
+        workspace = Workspace(Path(probe_dir) / "own")
+        make_workspace(workspace)
+        (Path(probe_dir) / "other").touch()
+        job_confinement = isolation.of_job(workspace, Limits(), network=True)
         try:
-            ended = await _run_trial(supervisors, replace(walls, layered=_samples(walls.layered)), own.source)
+            exit_status = await _run_trial(
+                supervisors, replace(job_confinement, layered=_samples(job_confinement.layered)), workspace.source
+            )
         except NotConfined as error:
             return error.why
         except (CannotStart, SupervisorLost) as error:
             return str(error)
-    return None if ended.ok else "a step could read another job's files, or not write its own"
+    return None if exit_status.ok else "a step could read another job's files, or could not write its own"
 
 
-def _samples(folders: Iterable[str]) -> tuple[str, ...]:
-    """Chooses a folder of each file system, since that decides whether there can be a layer over it."""
-    return tuple({os.stat(folder).st_dev: folder for folder in folders}.values())
+def _samples(directories: Iterable[str]) -> tuple[str, ...]:
+    """Pick one directory per file system, because overlay support depends on the file system."""
+    return tuple({os.stat(directory).st_dev: directory for directory in directories}.values())
 
 
-async def _run_trial(supervisors: Supervisors, confinement: Confinement, folder: Path) -> Exit:
+async def _run_trial(supervisors: Supervisors, confinement: Confinement, directory: Path) -> Exit:
     async with job_processes(supervisors, Grace(), confinement) as processes:
         try:
-            return await processes.run(JobCommand(_TRIAL, {"PATH": "/usr/bin:/bin"}, folder), _ignore)
+            return await processes.run(JobCommand(_TRIAL, {"PATH": "/usr/bin:/bin"}, directory), _ignore)
         except (CannotStart, NotConfined, SupervisorLost) as error:
-            refusal = error
-    raise refusal  # not within the context, which would put it in a group
+            failure = error
+    raise failure  # outside the context manager, which would wrap it in an exception group
 
 
 def _ignore(_: str) -> None:
-    """Drops the output of the trial: only its exit code counts."""
+    """Ignore the probe's output. Only its exit code matters."""

@@ -1,4 +1,4 @@
-"""Runs the commands of one job below a supervisor of its own, so that none of their processes outlives the job."""
+"""Runs a job's commands under a dedicated supervisor, so that no process outlives the job."""
 
 import os
 import signal
@@ -37,9 +37,10 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Grace:
-    """The time that a step has after each signal, in seconds, as with GitHub's runner.
+    """The grace period after each signal that stops a step, in seconds, as in GitHub's runner.
 
-    `drain_s` is how long a step waits, after its process has ended, for what still holds its output open (GitHub: 5 s).
+    `drain_s` is how long a step waits, after its process has exited, for other processes to close its output pipe.
+    GitHub waits 5 s.
     """
 
     interrupt_s: float = 7.5
@@ -49,9 +50,9 @@ class Grace:
 
 @dataclass(frozen=True, slots=True)
 class JobCommand:
-    """A command to start: `argv[0]` is a path. The environment is complete; nothing is inherited.
+    """A command to start. `argv[0]` is a path, and `env` is the complete environment: nothing is inherited.
 
-    `send_signal` is for a command that stands for another one, in a container, and does not pass signals on.
+    `send_signal` is for a command that proxies a process in a container and does not forward signals to it.
     """
 
     argv: tuple[str, ...]
@@ -64,7 +65,7 @@ class JobCommand:
 async def job_processes(
     supervisors: Supervisors, grace: Grace, confinement: Confinement = NOT_CONFINED
 ) -> AsyncGenerator["JobProcesses"]:
-    """A supervisor for one job; when the context is left, every process of the job is dead."""
+    """Start a supervisor for one job. All of the job's processes are killed when the context exits."""
     async with trio.open_nursery() as readers:
         async with supervisors.supervised(confinement) as supervisor:
             processes = JobProcesses(supervisor, readers, grace)
@@ -73,29 +74,29 @@ async def job_processes(
             finally:
                 with trio.CancelScope(shield=True):
                     await processes.kill_all()
-        # With its last writer dead a pipe ends at once; only a process that could not be killed holds it open.
+        # A pipe reaches EOF as soon as its last writer dies. Only an unkillable process can hold it open.
         readers.cancel_scope.deadline = trio.current_time() + KILLED_DRAIN_S
 
 
 class LimitExceeded(Exception):
-    """The job went beyond a limit, and all its processes were ended."""
+    """The job exceeded a resource limit, and all its processes were killed."""
 
 
 class JobProcesses:
-    """Runs commands, several at a time if need be; what they leave running lives on until the job ends."""
+    """The processes of one job. Commands can run concurrently, and background processes run until the job ends."""
 
     def __init__(self, supervisor: SupervisorSocket, readers: trio.Nursery, grace: Grace) -> None:
-        self._client = SupervisorClient(supervisor, "a step killed the process that supervises its job")
+        self._client = SupervisorClient(supervisor, "a step killed the job's supervisor process")
         self._readers = readers
         self._grace = grace
         self.orphans_killed = 0
 
     async def run(self, command: JobCommand, listener: Callable[[str], None] | Listener) -> Exit:
-        """Runs a command to its end, each line of its output (stdout and stderr as they come) told to `listener`.
+        """Run a command to completion, passing each line of its interleaved stdout and stderr to `listener`.
 
-        On cancellation: SIGINT to its process group, SIGTERM, then SIGKILL to its whole tree, with `Grace` between.
-        Lines that come after the end, from what runs on in the background, are still told. Raises CannotStart,
-        NotConfined, SupervisorLost.
+        On cancellation, send SIGINT and then SIGTERM to its process group, and finally SIGKILL to its whole process
+        tree, with the grace periods in between. Output from background processes is still delivered after the command
+        exits. Raise CannotStart, NotConfined or SupervisorLost.
         """
         read_end, write_end = os.pipe2(os.O_CLOEXEC)
         output = Output(read_end, listener if isinstance(listener, Listener) else Listener(listener))
@@ -121,15 +122,15 @@ class JobProcesses:
             raise NotConfined(self._client.sandbox_error)
         return state.get_exit()
 
-    async def open_port(self, port: int, at: int = 0) -> None:
-        """Lets steps reach a port of this machine's 127.0.0.1 in a network of the job's own too. Raises CannotStart.
+    async def open_port(self, port: int, job_port: int = 0) -> None:
+        """Make a port on the host's 127.0.0.1 reachable from the job's private network.
 
-        There it is the port `at`, or else the same.
+        The job sees it as `job_port`, which defaults to `port`. Raise CannotStart on failure.
         """
-        await self._client.open_port(port, at or port)
+        await self._client.open_port(port, job_port or port)
 
     async def kill_all(self) -> None:
-        """Kills every process of the job, and counts those that lived in `orphans_killed`."""
+        """Kill all of the job's processes and add their number to `orphans_killed`."""
         self.orphans_killed += await self._client.kill_leftovers()
 
     async def _wait_for_exit(self, state: Command, output: Output) -> None:
@@ -140,7 +141,7 @@ class JobProcesses:
             await self._client.wait(state)
 
     async def _stop(self, state: Command, command: JobCommand, output: Output) -> None:
-        """Ends the running command and reads its remaining output."""
+        """Terminate the running command and read its remaining output."""
         async with output.being_read():
             await self._end(state, command)
         with trio.move_on_after(KILLED_DRAIN_S):
@@ -161,7 +162,7 @@ class JobProcesses:
 
 
 async def _read_on(output: Output) -> None:
-    """Reads what a command's background processes say after its end."""
+    """Read the output that background processes write after their command has exited."""
     try:
         await output.read()
     finally:

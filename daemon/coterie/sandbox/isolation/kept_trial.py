@@ -1,7 +1,7 @@
-"""Keeps the answer of an isolation trial until the machine starts anew, for commands that end after one run.
+"""Caches a successful isolation probe until the next reboot, for CLI commands that exit after one run.
 
-Whoever takes the answer puts it back when a job has run behind these walls. So one that no longer holds costs one run
-at most, and no step ever runs without the walls that it tells of.
+Reading the cache removes the entry, and the caller saves it again after a job has run in the sandbox. A stale entry
+therefore fails at most one run, and no step ever runs without the expected sandbox.
 """
 
 import os
@@ -16,33 +16,33 @@ from coterie.sandbox.processes import walls
 _STARTED: Final = "/proc/sys/kernel/random/boot_id"
 _PROFILE: Final = "/proc/self/attr/current"
 _STATUS: Final = ("Uid", "Gid", "Groups", "NoNewPrivs", "Seccomp", "CapEff", "CapBnd")
-"""The lines of /proc/self/status that tell what this process may do."""
+"""The fields of /proc/self/status that describe this process's privileges."""
 _NAMESPACES: Final = ("mnt", "net", "pid", "user")
 
 
 class KeptTrial:
-    """The answer, in a file: all that it depends on, as it was when a confinement worked."""
+    """A file with a fingerprint of everything that a successful probe depended on."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     def take(self, confinement: Confinement) -> bool:
-        """Did it work, and has nothing changed since that we know of?"""
+        """Remove the cache entry, and return whether it matches `confinement` and the current system state."""
         try:
-            kept = self._path.read_text(encoding="utf-8")
+            fingerprint = self._path.read_text(encoding="utf-8")
             self._path.unlink()
         except (OSError, ValueError):
             return False
-        return kept == _circumstances(confinement)
+        return fingerprint == _circumstances(confinement)
 
     def keep(self, confinement: Confinement) -> None:
-        """Notes that a job has run with it."""
+        """Record that a job has run with `confinement`."""
         with suppress(OSError):
             self._path.write_text(_circumstances(confinement), encoding="utf-8")
 
 
 def _circumstances(confinement: Confinement) -> str:
-    files = (_STARTED, _PROFILE, *(f"/proc/sys/{switch}" for switch in KERNEL_SWITCHES))
+    files = (_STARTED, _PROFILE, *(f"/proc/sys/{sysctl}" for sysctl in KERNEL_SWITCHES))
     status = [line for line in _read("/proc/self/status").splitlines() if line.startswith(_STATUS)]
     namespaces = [os.readlink(f"/proc/self/ns/{name}") for name in _NAMESPACES]
     program = (sys.version, os.stat(walls.__file__).st_ctime_ns)
@@ -50,9 +50,9 @@ def _circumstances(confinement: Confinement) -> str:
 
 
 def _read(file: str) -> str:
-    """Its text; nothing where this kernel has no such file."""
+    """Return a file's content, or an empty string if this kernel does not provide the file."""
     try:
-        with open(file, errors="replace") as opened:
-            return opened.read()
+        with open(file, errors="replace") as stream:
+            return stream.read()
     except OSError:
         return ""

@@ -1,8 +1,9 @@
-"""Lets the jobs of an ordinary user install packages, by a copy of the machine's folders that belongs to this user.
+"""Lets an unprivileged user's jobs install packages, using a skeleton copy of the system directories.
 
-An overlay lets a user change only what is the user's own, and the machine's folders are root's. So between them and the
-layer of a job lies a copy: all folders, empty, and the few files that are changed in place. New files of packages go
-into these folders, and nobody needs another user's rights. It is made when the first job asks for root, and kept.
+In an overlay mount, a user can only modify what that user owns, and the system directories belong to root. So a
+user-owned skeleton is stacked between them and the job's upper layer. It contains every directory, empty, and the few
+files that are modified in place. Packages can create files in these directories without extra privileges. The skeleton
+is created when a job first needs root, and is reused afterward.
 """
 
 import os
@@ -31,18 +32,20 @@ _EMPTY: Final = (
 )
 _INSTALLED: Final = Path("/var/lib/dpkg/status")
 _OPEN_ALONE: Final = "/opt"
-"""New programs have folders of their own there, and those of others may be large."""
+"""A directory whose content is not copied: new programs create their own subdirectories, and existing ones are
+large.
+"""
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _STAMP: Final = "made-for"
 _FORM: Final = "2"
-"""The form of the copy: one of another form is completed."""
+"""The skeleton's format version. A skeleton with a different version is updated."""
 _LOCKED: Final = (("passwd", "shadow", "*:1:0:99999:7:::"), ("group", "gshadow", "*::"))
-"""Files with names, those with their passwords, and what these say of a name that has none."""
+"""For users and groups: the account file, its shadow file, and the shadow entry for an account with no password."""
 _OPAQUE: Final = "user.overlay.opaque"
 
 
 class OwnedMachine:
-    """The copy of this machine's folders for this user."""
+    """The skeleton copy of the system directories for the current user."""
 
     def __init__(self) -> None:
         self._folder = default_data_dir() / "machine"
@@ -53,25 +56,27 @@ class OwnedMachine:
     async def below(
         self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
     ) -> Isolation:
-        """The isolation with the machine's folders layered, where that works; else as it was."""
+        """Return `isolation` with overlay mounts on the system directories, or unchanged if they do not work here."""
         if os.geteuid() == 0 or isolation.level != "bwrap" or not _INSTALLED.exists():
             return isolation
-        mine = isolation.confinement
-        layered = tuple(sorted({*mine.layered, *places_without_mounts()}))
-        found = replace(isolation, confinement=replace(mine, layered=layered, owned=str(self._folder)))
+        base = isolation.confinement
+        overlay_dirs = tuple(sorted({*base.layered, *places_without_mounts()}))
+        overlaid = replace(isolation, confinement=replace(base, layered=overlay_dirs, owned=str(self._folder)))
         async with self._turn:
             if self._works is None:
                 if not self._folder.exists():
-                    write("Copying the tree of this machine's folders, once, so that jobs may install packages")
+                    write("Copying the system directory structure so that jobs can install packages (first time only)")
                 self._works = await trio.to_thread.run_sync(_is_copied, self._folder) and (
-                    await self._try(found, supervisors, work_dir)
+                    await self._try(overlaid, supervisors, work_dir)
                 )
-        return _with_users(found, self._subordinate) if self._works else isolation
+        return _with_users(overlaid, self._subordinate) if self._works else isolation
 
-    async def _try(self, found: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
-        """Does it work? If possible with subordinate ids, since packages such as servers make users."""
+    async def _try(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
+        """Return whether the overlay works. Prefer subordinate IDs, because some packages, such as servers, add
+        users.
+        """
         for self._subordinate in dict.fromkeys((subordinate_ids(), ())):
-            if await refusal(_with_users(found, self._subordinate), supervisors, work_dir) is None:
+            if await refusal(_with_users(isolation, self._subordinate), supervisors, work_dir) is None:
                 return True
         return False
 
@@ -80,81 +85,81 @@ def _with_users(isolation: Isolation, subordinate: Subordinate) -> Isolation:
     return replace(isolation, confinement=replace(isolation.confinement, subordinate=subordinate))
 
 
-def places_without_mounts(places: tuple[str, ...] = _PLACES) -> Iterator[str]:
-    """The folders of packages; in the place of one with something mounted below it those within it that have none.
+def places_without_mounts(directories: tuple[str, ...] = _PLACES) -> Iterator[str]:
+    """Yield the system directories, replacing any that contains a mount point with its mount-free subdirectories.
 
-    A user's overlay cannot be put over mounts. Docker has some in /var/lib, and Windows in /usr/lib.
+    An unprivileged overlay cannot cover mount points. Docker has some in /var/lib, and WSL has some in /usr/lib.
     """
     lines = _MOUNTS.read_text(errors="surrogateescape").splitlines()
-    mounted = tuple(line.split(" ")[4] for line in lines)
-    yield from _without(places, mounted)
+    mount_points = tuple(line.split(" ")[4] for line in lines)
+    yield from _without(directories, mount_points)
 
 
-def _without(places: Iterable[str], mounted: tuple[str, ...]) -> Iterator[str]:
-    for place in places:
-        if not any(each.startswith(f"{place}/") for each in mounted):
-            yield place
-        elif os.access(place, os.R_OK):
+def _without(directories: Iterable[str], mount_points: tuple[str, ...]) -> Iterator[str]:
+    for directory in directories:
+        if not any(mount_point.startswith(f"{directory}/") for mount_point in mount_points):
+            yield directory
+        elif os.access(directory, os.R_OK):
             yield from _without(
-                (each.path for each in os.scandir(place) if each.is_dir(follow_symlinks=False)), mounted
+                (entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)), mount_points
             )
 
 
-def _is_copied(to: Path) -> bool:
+def _is_copied(skeleton_dir: Path) -> bool:
     try:
-        copy_folders(to)
-    except OSError:  # no place to write, or the disk is full
+        copy_folders(skeleton_dir)
+    except OSError:  # the destination is not writable, or the disk is full
         return False
     return True
 
 
-def copy_folders(to: Path, places: tuple[str, ...] = _PLACES) -> None:
-    """Makes the copy, or adds what is new since packages of the machine changed."""
-    stamp, now = to / _STAMP, f"{_INSTALLED.stat().st_mtime_ns} {_FORM}"
-    if stamp.exists() and stamp.read_text() == now:
+def copy_folders(skeleton_dir: Path, directories: tuple[str, ...] = _PLACES) -> None:
+    """Create the skeleton, or update it if the host's installed packages have changed."""
+    stamp, current_stamp = skeleton_dir / _STAMP, f"{_INSTALLED.stat().st_mtime_ns} {_FORM}"
+    if stamp.exists() and stamp.read_text() == current_stamp:
         return
-    for place in places:
-        os.makedirs(os.path.dirname(f"{to}{place}"), exist_ok=True)
-        _copy(place, to)
-    _lock_users(Path(f"{to}{_SETTINGS}"))
+    for directory in directories:
+        os.makedirs(os.path.dirname(f"{skeleton_dir}{directory}"), exist_ok=True)
+        _copy(directory, skeleton_dir)
+    _lock_users(Path(f"{skeleton_dir}{_SETTINGS}"))
     for file in _EMPTY:
-        with suppress(FileNotFoundError):  # this machine has no such folder
-            Path(f"{to}{file}").touch()
-    stamp.write_text(now)
+        with suppress(FileNotFoundError):  # the parent directory does not exist on this machine
+            Path(f"{skeleton_dir}{file}").touch()
+    stamp.write_text(current_stamp)
 
 
-def _lock_users(settings: Path) -> None:
-    """Gives all users entries without a password: where there is none, `su` refuses even root to be that user."""
-    for names, passwords, entry in _LOCKED:
+def _lock_users(config_dir: Path) -> None:
+    """Give every account a shadow entry with no password. Without an entry, `su` rejects the switch even for root."""
+    for account_file, shadow_file, entry in _LOCKED:
         with suppress(FileNotFoundError):
-            lines = (settings / names).read_text(errors="surrogateescape").splitlines()
+            lines = (config_dir / account_file).read_text(errors="surrogateescape").splitlines()
             text = "".join(f"{line.partition(':')[0]}:{entry}\n" for line in lines)
-            (settings / passwords).write_text(text, errors="surrogateescape")
+            (config_dir / shadow_file).write_text(text, errors="surrogateescape")
 
 
-def _copy(folder: str, to: Path) -> None:
-    """Copies a folder with those in it. What this user cannot read is empty for jobs, too."""
-    mine = f"{to}{folder}"
+def _copy(directory: str, skeleton_dir: Path) -> None:
+    """Copy a directory tree into the skeleton. Anything that this user cannot read appears empty to jobs."""
+    target = f"{skeleton_dir}{directory}"
     with suppress(FileExistsError):
-        os.mkdir(mine)
-    if folder == str(to.parent) or not os.access(folder, os.R_OK | os.X_OK):
-        os.setxattr(mine, _OPAQUE, b"y")
+        os.mkdir(target)
+    if directory == str(skeleton_dir.parent) or not os.access(directory, os.R_OK | os.X_OK):
+        os.setxattr(target, _OPAQUE, b"y")
         return
-    if folder == _OPEN_ALONE:
+    if directory == _OPEN_ALONE:
         return
-    changed = _changed_in_place(folder)
-    for entry in os.scandir(folder):
+    suffixes = _changed_in_place(directory)
+    for entry in os.scandir(directory):
         if entry.is_dir(follow_symlinks=False):
-            _copy(entry.path, to)
-        elif changed and entry.name.endswith(changed) and entry.is_file(follow_symlinks=False):
-            Path(copy := f"{to}{entry.path}").touch()
-            with suppress(PermissionError):  # then it is empty for jobs
+            _copy(entry.path, skeleton_dir)
+        elif suffixes and entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
+            Path(copy := f"{skeleton_dir}{entry.path}").touch()
+            with suppress(PermissionError):  # the file then appears empty to jobs
                 shutil.copyfile(entry.path, copy)
                 os.chmod(copy, entry.stat().st_mode & 0o777 | 0o600)
 
 
-def _changed_in_place(folder: str) -> tuple[str, ...]:
-    """The ends of the names of files that programs change without making new ones."""
-    if folder in _OF_DPKG or f"{folder}/".startswith(f"{_SETTINGS}/"):
+def _changed_in_place(directory: str) -> tuple[str, ...]:
+    """Return the name suffixes of the files in `directory` that programs modify in place."""
+    if directory in _OF_DPKG or f"{directory}/".startswith(f"{_SETTINGS}/"):
         return ("",)
-    return ("Release",) if folder == _LISTINGS else ()
+    return ("Release",) if directory == _LISTINGS else ()

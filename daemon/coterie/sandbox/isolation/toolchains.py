@@ -1,7 +1,8 @@
-"""Finds the toolchains that version managers keep below a user's home, so that steps have them as their user has.
+"""Finds the toolchains that version managers install in a user's home, so that steps can use them.
 
-A job has a HOME of its own. It gets the folders named here, and the variables by which the managers find them. Folders
-that hold tokens or keys beside programs are never named: of `~/.cargo`, `~/.cabal` and `~/.dotnet` only parts are.
+Each job has a private HOME. It is given the directories listed here, and the environment variables that version
+managers use to locate them. Directories that also contain tokens or keys are never listed, so only parts of `~/.cargo`,
+`~/.cabal` and `~/.dotnet` are exposed.
 """
 
 import os
@@ -16,10 +17,10 @@ from coterie.system.locations import home_dir
 
 @dataclass(frozen=True, slots=True)
 class Toolchain:
-    """The place of a toolchain below a home: `root`, which the `variable` names, and more `folders`.
+    """A toolchain's location relative to a home directory: its `root`, which `variable` points to, and `extra_dirs`.
 
-    The search path of steps ends with `programs`: a service has a shorter one than its user's shell. `depth` tells how
-    many folders below `root` a version lies; without one the root cannot be moved.
+    `bin_dir` is appended to the PATH of steps, because a service has a shorter PATH than a login shell. `depth` is the
+    number of levels between `root` and an installed version. If it is 0, the root cannot be relocated.
     """
 
     name: str
@@ -69,7 +70,7 @@ _ENVIRONMENT_MARKS: Final = ("pyvenv.cfg", "conda-meta")
 
 
 def user_homes() -> tuple[str, ...]:
-    """The homes by HOME and by the user database; a user of a container may have no entry there."""
+    """Return the home directories from HOME and from the passwd database, which may lack a container's user."""
     try:
         return tuple(dict.fromkeys((str(home_dir()), pwd.getpwuid(os.geteuid()).pw_dir)))
     except KeyError:
@@ -77,68 +78,81 @@ def user_homes() -> tuple[str, ...]:
 
 
 def found_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> Iterator[tuple[Toolchain, str]]:
-    """The toolchains that are there, each with its `root` folder: that of its variable, else in the first home."""
+    """Yield each installed toolchain with its root: the value of its variable, or else the first match in `homes`."""
     homes = tuple(dict.fromkeys(homes))
-    taken: set[str] = set()
-    for each in _KNOWN:
-        said = environ.get(each.variable, "") if each.variable else ""
-        above = any(f"{home}/".startswith(said.rstrip("/") + "/") for home in homes)
-        places = [said] if said.startswith("/") and not above else [os.path.join(home, each.root) for home in homes]
-        place = next(filter(os.path.isdir, places), None)
-        if place is not None and (not each.variable or each.variable not in taken):
-            taken.add(each.variable)
-            yield each, place
+    seen_variables: set[str] = set()
+    for toolchain in _KNOWN:
+        configured = environ.get(toolchain.variable, "") if toolchain.variable else ""
+        contains_home = any(f"{home}/".startswith(configured.rstrip("/") + "/") for home in homes)
+        candidates = (
+            [configured]
+            if configured.startswith("/") and not contains_home
+            else [os.path.join(home, toolchain.root) for home in homes]
+        )
+        directory = next(filter(os.path.isdir, candidates), None)
+        if directory is not None and (not toolchain.variable or toolchain.variable not in seen_variables):
+            seen_variables.add(toolchain.variable)
+            yield toolchain, directory
 
 
 def toolchain_folders(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> tuple[list[str], list[str]]:
-    """Whole folders of version managers, which add to them as they work; and single ones that are only read."""
+    """Return the version managers' root directories, which they write to, and the extra paths, which are read-only."""
     homes = tuple(homes)
-    whole: list[str] = []
-    parts: list[str] = []
-    for each, place in found_toolchains(homes, environ):
-        if each.root not in _SHOWN_IN_PARTS:
-            whole.append(place)
-        parts += (path for home in homes for part in each.folders if os.path.exists(path := os.path.join(home, part)))
-    return whole, parts
+    roots: list[str] = []
+    read_only_paths: list[str] = []
+    for toolchain, directory in found_toolchains(homes, environ):
+        if toolchain.root not in _SHOWN_IN_PARTS:
+            roots.append(directory)
+        read_only_paths += (
+            path
+            for home in homes
+            for extra_dir in toolchain.folders
+            if os.path.exists(path := os.path.join(home, extra_dir))
+        )
+    return roots, read_only_paths
 
 
 def toolchain_variables(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """The variables by which version managers find their folders, whatever HOME is."""
-    return {each.variable: place for each, place in found_toolchains(homes, environ) if each.variable}
+    """Return the environment variables that let version managers find their directories regardless of HOME."""
+    return {
+        toolchain.variable: directory for toolchain, directory in found_toolchains(homes, environ) if toolchain.variable
+    }
 
 
 def with_programs(path: str, homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> str:
-    """The search path, and after it the programs of toolchains that it lacks."""
+    """Return the search path with any missing toolchain `bin` directories appended."""
     homes = tuple(homes)
-    folders = path.split(":")
-    for each, _ in found_toolchains(homes, environ):
-        places = [os.path.join(home, each.programs) for home in homes if each.programs]
-        folders += [place for place in places if os.path.isdir(place) and place not in folders]
-    return ":".join(folders)
+    directories = path.split(":")
+    for toolchain, _ in found_toolchains(homes, environ):
+        candidates = [os.path.join(home, toolchain.programs) for home in homes if toolchain.programs]
+        directories += [
+            directory for directory in candidates if os.path.isdir(directory) and directory not in directories
+        ]
+    return ":".join(directories)
 
 
 def without_links(path: str, homes: Iterable[str]) -> str:
-    """The search path with the folders themselves in the place of links below a home, where a job sees no links."""
-    below = tuple(f"{home}/" for home in homes)
-    return ":".join(os.path.realpath(each) if each.startswith(below) else each for each in path.split(":"))
+    """Return the search path with symlinks under home directories resolved, because jobs cannot see those symlinks."""
+    home_prefixes = tuple(f"{home}/" for home in homes)
+    return ":".join(os.path.realpath(entry) if entry.startswith(home_prefixes) else entry for entry in path.split(":"))
 
 
-def installation_of(folder: str) -> str:
-    """The folder that programs in the search path need: of an environment, and of node_modules, all of it."""
-    above = os.path.dirname(folder.rstrip("/"))
-    is_environment = any(os.path.exists(os.path.join(above, mark)) for mark in _ENVIRONMENT_MARKS)
-    return above if is_environment or folder.rstrip("/").endswith("/node_modules/.bin") else folder
+def installation_of(directory: str) -> str:
+    """Return the directory to expose for a PATH entry: the enclosing virtual environment or node_modules, if any."""
+    parent = os.path.dirname(directory.rstrip("/"))
+    is_environment = any(os.path.exists(os.path.join(parent, marker)) for marker in _ENVIRONMENT_MARKS)
+    return parent if is_environment or directory.rstrip("/").endswith("/node_modules/.bin") else directory
 
 
 def without_environment(path: str, prefix: str, base_prefix: str) -> str:
-    """The search path without Coterie's own environment, whose packages are no business of steps.
+    """Return the search path without Coterie's virtual environment, whose packages steps should not see.
 
-    Where no other Python is left, the one that the environment was made from stands in.
+    If that leaves no Python on the path, append the environment's base interpreter.
     """
     if prefix == base_prefix:
-        return path  # no environment: Coterie was installed into the machine's Python
-    own = os.path.realpath(os.path.join(prefix, "bin"))
-    folders = [folder for folder in path.split(":") if os.path.realpath(folder) != own]
-    if not any(glob(os.path.join(folder, "python3")) for folder in folders):
-        folders.append(os.path.join(base_prefix, "bin"))
-    return ":".join(folders)
+        return path  # Coterie is installed in the system Python
+    venv_bin = os.path.realpath(os.path.join(prefix, "bin"))
+    directories = [directory for directory in path.split(":") if os.path.realpath(directory) != venv_bin]
+    if not any(glob(os.path.join(directory, "python3")) for directory in directories):
+        directories.append(os.path.join(base_prefix, "bin"))
+    return ":".join(directories)

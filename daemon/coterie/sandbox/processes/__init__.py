@@ -1,4 +1,5 @@
-"""Supervises the processes of jobs and engines, so that none outlives its job or this program.
+"""Process supervision for jobs and engines, so that no process outlives its job or this program.
 
-`foreman`, `supervisor` and what they import run in interpreters of their own, with the standard library alone.
+`fork_server`, `supervisor` and the modules that they import run in separate interpreters, with only the standard
+library available.
 """

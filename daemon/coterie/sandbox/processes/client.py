@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import trio
 
 STEP_NICENESS: Final = 10
-"""The niceness (nice(2)) that steps have beyond the daemon's, so that it gives its signs of life in time."""
+"""How much nicer (see nice(2)) steps are than the daemon, so that the daemon sends its heartbeats on time."""
 KILL_REPLY_S_MAX: Final = 2 * KILL_S_MAX
 """The timeout for the reply to a kill request. The supervisor gives up after half of it."""
 KILLED_DRAIN_S: Final = 0.2
@@ -33,25 +33,25 @@ YOUNG_S: Final = 0.01
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """The end of a command. `code` is None where a signal ended it."""
+    """A command's exit status. `code` is None if a signal terminated it."""
 
     code: int | None
     signal: int | None = None
 
     @classmethod
     def of_status(cls, status: int) -> "Exit":
-        """The end that waitpid(2) tells."""
+        """Convert a status from waitpid(2)."""
         code = os.waitstatus_to_exitcode(status)
         return cls(code) if code >= 0 else cls(None, -code)
 
     @property
     def ok(self) -> bool:
-        """Did it succeed?"""
+        """True if the command succeeded."""
         return self.code == 0
 
     @property
     def number(self) -> int:
-        """The exit code, or the signal as a negative number: subprocess's returncode."""
+        """The exit code, or the negated signal number, like `subprocess.Popen.returncode`."""
         return -(self.signal or 0) if self.code is None else self.code
 
     def __str__(self) -> str:
@@ -61,11 +61,11 @@ class Exit:
 
 
 class CannotStart(Exception):
-    """The command could not be started: no such program, no such folder."""
+    """The command could not be started, for example because its program or working directory does not exist."""
 
 
 class SupervisorLost(Exception):
-    """The process that supervises the commands was killed; what they started has been killed."""
+    """The supervisor was killed. The processes that it supervised have been killed too."""
 
 
 @dataclass(slots=True)
@@ -93,7 +93,7 @@ class Command:
         return not self.has_ended or self.has_leftovers
 
     def get_exit(self) -> Exit:
-        """Returns its exit status. Raises CannotStart or SupervisorLost if it has none."""
+        """Return the exit status. Raise CannotStart or SupervisorLost if there is none."""
         if self.exit is None:
             raise self.error or SupervisorLost("a process could not be killed")
         return self.exit
@@ -122,20 +122,20 @@ class SupervisorClient:
         """The reason why the supervisor could not enter its sandbox. It exits in that case."""
 
     async def spawn(
-        self, parts: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
+        self, roles: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
     ) -> Command:
-        """Requests a new command. `parts` names the role of each descriptor. If cancelled, nothing is started."""
+        """Request a new command. `roles` has one letter per descriptor. If the call is cancelled, nothing starts."""
         id_ = next(self._ids)
         if self.is_connected:
-            await self._connection.spawn(id_, parts, descriptors, argv, env, cwd)
+            await self._connection.spawn(id_, roles, descriptors, argv, env, cwd)
         return self._track(Command(id_))
 
     async def send_signal(self, command: Command, number: signal.Signals) -> None:
-        """Sends a signal to the process group of a command."""
+        """Send a signal to a command's process group."""
         await self._request("signal", command.id, int(number))
 
     async def kill(self, command: Command) -> int:
-        """Kills every process of a command, and returns their number. Gives up on those that hang in the kernel."""
+        """Kill all of a command's processes and return their number. Give up on processes stuck in the kernel."""
         command.is_being_killed = True
         self._track(command)
         try:
@@ -148,11 +148,11 @@ class SupervisorClient:
         return command.killed_count
 
     async def kill_leftovers(self) -> int:
-        """Kills all processes if any command has left one running, and returns their number."""
+        """If any command has left a process running, kill all processes. Return the number killed."""
         return await self.kill(Command(ALL, Exit(0))) if self._had_leftovers else 0
 
     async def open_port(self, port: int, job_port: int) -> None:
-        """Forwards `job_port` in the job's network to `port` on the host's loopback. Raises CannotStart.
+        """Forward `job_port` in the job's network to `port` on the host's loopback. Raise CannotStart.
 
         A lost supervisor is not an error here: the next command reports it.
         """
@@ -161,19 +161,19 @@ class SupervisorClient:
         request = self._track(Command(id_))
         await self.wait(request)
         if isinstance(request.error, CannotStart):
-            raise CannotStart(f"port {job_port} cannot be opened in the job's network: {request.error}")
+            raise CannotStart(f"cannot open port {job_port} in the job's network: {request.error}")
 
     async def wait(self, command: Command) -> None:
-        """Waits until a command has ended."""
+        """Wait until a command has exited or failed to start."""
         await self.wait_until(command.id, lambda: command.has_ended)
 
     async def wait_for_limit_kills(self) -> None:
-        """Waits until the supervisor has killed the processes that exceeded a limit."""
+        """Wait until the supervisor has killed the processes that exceeded a limit."""
         with move_on_after(KILL_REPLY_S_MAX):
             await self.wait_until(ALL, lambda: not self._pending_limit_kills)
 
     async def wait_until(self, id_: int, condition: Callable[[], bool]) -> None:
-        """Waits for a condition, which is checked after each reply about that command and after `notify`."""
+        """Wait for a condition, which is checked after each reply about that command and after `notify`."""
         while not condition():
             if not self._has_reader:
                 await self._read_reply()
@@ -183,12 +183,12 @@ class SupervisorClient:
             await self._wakeups[id_].wait()
 
     def notify(self, id_: int) -> None:
-        """Makes the tasks that wait for a command check their conditions."""
+        """Wake the tasks that are waiting on a command so that they recheck their conditions."""
         if (wakeup := self._wakeups.pop(id_, None)) is not None:
             wakeup.set()
 
     def receive(self) -> Command | None:
-        """Handles one reply, and returns the command that it changed. Raises BlockingIOError if there is no reply."""
+        """Handle one reply and return the command that it updated. Raise BlockingIOError if there is no reply."""
         reply = self._connection.take()
         if reply is None:
             self.is_connected = False
@@ -198,7 +198,7 @@ class SupervisorClient:
         return command
 
     def fail_commands(self) -> None:
-        """Fails all current and future commands with SupervisorLost. Their processes must already be dead."""
+        """Fail all current and future commands with SupervisorLost. Their processes must already be dead."""
         self._has_failed = True
         self._pending_limit_kills = 0
         for command in self._commands.values():
@@ -211,7 +211,7 @@ class SupervisorClient:
             await self._connection.ask(*request)
 
     async def _read_reply(self) -> None:
-        """Reads one reply on behalf of all waiting tasks, then wakes them so that another one can take over."""
+        """Read one reply on behalf of all waiting tasks, then wake them so that another one can take over."""
         self._has_reader = True
         try:
             while True:
@@ -239,7 +239,7 @@ class SupervisorClient:
             case ("failed", id_, str(reason)) if id_ == UNKNOWN:
                 self.sandbox_error = reason
             case _:
-                # The supervisor also reports kills that nobody requested; those match no command.
+                # The supervisor also reports kills that were not requested. These match no command.
                 if (command := self._commands.get(reply[1])) is not None:
                     self._update(command, reply)
                 return command
@@ -270,7 +270,7 @@ class SupervisorClient:
         return command
 
     def _release(self, command: Command) -> None:
-        """Stops tracking a command if no more replies about it are expected."""
+        """Stop tracking a command if no more replies about it are expected."""
         if not command.has_processes and not command.is_being_killed:
             self._commands.pop(command.id, None)
 

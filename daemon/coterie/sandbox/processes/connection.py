@@ -1,6 +1,6 @@
 """Starts and stops supervisors and fork servers, and exchanges messages with them over a socket.
 
-`supervisor.py` and `foreman.py` define the messages.
+`supervisor.py` and `fork_server.py` define the messages.
 """
 
 import array
@@ -26,38 +26,40 @@ _SOURCES: Final = str(Path(__file__).parents[3])
 _PROGRAM: Final = (
     "import sys; sys.path.insert(0, sys.argv[1]); from coterie.sandbox.processes.{module} import main; main()"
 )
-"""Imported rather than run as a file: what is imported has been compiled before."""
+"""The bootstrap code. It imports the module instead of running it as a script, so that cached bytecode is used."""
 Answer = tuple[Any, ...]
 
 
 class SupervisorSocket:
-    """Our end of the socket to a supervising process; any number of tasks may send.
+    """The client end of the socket to a supervisor or fork server. Any number of tasks may send concurrently.
 
-    What it starts carries `name` in its environment, by which it is found if all else fails.
+    Every process that it starts has `name` in its environment, which is used to find the process as a last resort.
     """
 
-    def __init__(self, name: str, end: socket.socket) -> None:
-        end.setblocking(False)
+    def __init__(self, name: str, sock: socket.socket) -> None:
+        sock.setblocking(False)
         self.name = name
-        self.end = end
+        self.end = sock
         self._waiting: anyio.Lock | None = None
 
     async def ask(self, *request: Any, descriptors: Sequence[int] = ()) -> bool:
-        """Sends a request once there is room; False where nobody is there any more."""
+        """Send a request, waiting for buffer space if necessary. Return False if the other end is closed."""
         return await self._send(marshal.dumps(request), descriptors)
 
     async def spawn(
-        self, id_: int, parts: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
+        self, id_: int, roles: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
     ) -> None:
-        """Asks a supervisor to start a command, whatever its size. `parts` says what the descriptors are for."""
+        """Request a command, using a memfd if it is too large for one message. `roles` has one letter per
+        descriptor.
+        """
         spec = (tuple(argv), {**env, TRACKING_VARIABLE: f"{self.name}-{id_}"}, str(cwd))
-        message = marshal.dumps(("spawn", id_, parts, *spec))
+        message = marshal.dumps(("spawn", id_, roles, *spec))
         if len(message) <= MESSAGE_BYTES_MAX:
             await self._send(message, descriptors)
             return
         file = memory_file(marshal.dumps((id_, *spec)))
         try:
-            await self.ask("spec", parts, descriptors=(*descriptors, file))
+            await self.ask("spec", roles, descriptors=(*descriptors, file))
         finally:
             os.close(file)
 
@@ -68,7 +70,7 @@ class SupervisorSocket:
                 self.end.sendmsg([message], rights)
             except BlockingIOError:
                 self._waiting = self._waiting or anyio.Lock()
-                async with self._waiting:  # one task at a time may wait for a socket
+                async with self._waiting:  # only one task at a time can wait on a socket
                     await anyio.wait_writable(self.end)
             except (BrokenPipeError, ConnectionResetError):
                 return False
@@ -76,18 +78,18 @@ class SupervisorSocket:
                 return True
 
     def take(self) -> Answer | None:
-        """The next answer; None after the last one. Raises BlockingIOError where none has come yet."""
+        """Return the next reply, or None at EOF. Raise BlockingIOError if no reply has arrived yet."""
         while True:
             try:
                 data = self.end.recv(MESSAGE_BYTES_MAX)
             except ConnectionResetError:
-                continue  # told once, before its last words: it ended with a request unread
-            answer: Answer | None = marshal.loads(data) if data else None
-            return answer
+                continue  # raised once, before the final replies, if the other end exited with an unread request
+            reply: Answer | None = marshal.loads(data) if data else None
+            return reply
 
 
 def memory_file(data: bytes) -> int:
-    """A descriptor from which `data` can be read."""
+    """Return a memfd that contains `data`, positioned at the start."""
     descriptor = os.memfd_create("coterie", os.MFD_CLOEXEC)
     with open(descriptor, "wb", closefd=False) as file:
         file.write(data)
@@ -96,18 +98,20 @@ def memory_file(data: bytes) -> int:
 
 
 def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, SupervisorSocket]:
-    """Starts `main` of a module of this package: a bare interpreter with one socket. Returns the pid and our end.
+    """Run `main` from a module of this package in a bare interpreter. Return its PID and a socket connected to it.
 
-    It and all that it will start are nicer than this process by `niceness`. Raises UserError.
+    The interpreter and its descendants are nicer than this process by `niceness`. Raise UserError if this Python lacks
+    the required system calls.
     """
     if not hasattr(os, "pidfd_open") or not hasattr(os, "memfd_create"):
         raise UserError(
             f"{sys.executable} cannot supervise commands: it was built without os.pidfd_open or os.memfd_create",
-            "conda's Pythons are built so: install Coterie with the Python of your distribution, or of pyenv",
+            "conda's Python builds lack these functions; install Coterie with your distribution's Python or one "
+            "from pyenv",
         )
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    local_socket, remote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     mark = [JOB_MARK] if module == "foreman" else []
-    with theirs:
+    with remote_socket:
         pid = os.posix_spawn(
             sys.executable,
             [sys.executable, "-I", "-S", "-c", _PROGRAM.format(module=module), _SOURCES, *mark],
@@ -115,17 +119,17 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, "/dev/null", os.O_WRONLY, 0),
-                (os.POSIX_SPAWN_DUP2, theirs.fileno(), ENGINE),
+                (os.POSIX_SPAWN_DUP2, remote_socket.fileno(), ENGINE),
             ],
             setsid=True,
         )
     if niceness:
-        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + niceness)  # the kernel stops at 19
-    return pid, SupervisorSocket(name, ours)
+        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + niceness)  # the kernel caps it at 19
+    return pid, SupervisorSocket(name, local_socket)
 
 
 async def see_out(pid: int, control: SupervisorSocket) -> None:
-    """Hangs up on a supervising process and waits for its end: it kills what is left first."""
+    """Disconnect from a supervisor or fork server, and wait for it to kill its remaining processes and exit."""
     control.end.close()
     descriptor = os.pidfd_open(pid)
     try:
@@ -140,9 +144,12 @@ async def see_out(pid: int, control: SupervisorSocket) -> None:
 
 
 def ended_badly(pid: int, options: int = os.WNOHANG) -> bool:
-    """Was it killed, so that what it supervised may live on? False while it runs."""
+    """Reap the process and return whether it failed, in which case its descendants may have survived.
+
+    Return False if it is still running.
+    """
     try:
         _, status = os.waitpid(pid, options)
     except ChildProcessError:
-        return False  # the host ignores SIGCHLD, so the kernel collected it
+        return False  # the host program ignores SIGCHLD, so the kernel reaped it
     return status != 0

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def create_event() -> "trio.Event | anyio.Event":
-    """Returns an event for the running event loop."""
+    """Return an event for the running event loop."""
     if _is_trio_running():
         import trio
 
@@ -22,7 +22,7 @@ def create_event() -> "trio.Event | anyio.Event":
 
 
 def move_on_after(seconds: float, *, shield: bool = False) -> "trio.CancelScope | anyio.CancelScope":
-    """Returns a cancel scope with a timeout."""
+    """Return a cancel scope with a timeout."""
     if _is_trio_running():
         import trio
 
@@ -31,7 +31,7 @@ def move_on_after(seconds: float, *, shield: bool = False) -> "trio.CancelScope 
 
 
 async def wait_readable(descriptor: int) -> None:
-    """Waits until a file descriptor is readable."""
+    """Wait until a file descriptor is readable."""
     if _is_trio_running():
         import trio
 

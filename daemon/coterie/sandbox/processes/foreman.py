@@ -1,13 +1,16 @@
-"""The process from which the supervisors of jobs are forked: a fork costs a fraction of what an interpreter costs.
+"""The fork server that creates job supervisors. Forking is much faster than starting an interpreter.
 
-A SOCK_SEQPACKET socket to the runner is descriptor 3. Requests are marshalled tuples:
-  ("supervise", id, confinement)  with two sockets: the one that the new supervisor is to serve, and one that is closed
-                                  when it and all that it supervised are dead. `confinement` is what `confine` takes
-  ("kill", id)                    a supervisor that does not answer
-There are no answers; but a supervisor that cannot confine itself says ("failed", UNKNOWN, text), and ends.
+Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are marshaled tuples:
 
-It is a child subreaper too, so that it gets what a supervisor leaves behind that was killed, and kills that. When the
-runner hangs up it waits for the supervisors, whose own sockets have closed then, and ends.
+- ("supervise", id, confinement): fork a supervisor. `confinement` holds the arguments of `confine`. Two sockets are
+  attached: one for the supervisor to serve, and one that is closed when the supervisor and all its descendants are
+  dead.
+- ("kill", id): kill an unresponsive supervisor.
+
+There are no replies. A supervisor that cannot confine itself sends ("failed", UNKNOWN, text) and exits.
+
+The fork server is also a child subreaper, so it inherits and kills the descendants of a supervisor that was killed.
+When the runner disconnects, the supervisors' sockets close too, and the fork server waits for them and then exits.
 """
 
 import _signal as signal  # see supervisor.py
@@ -45,12 +48,12 @@ from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, deny_tracing,
 from coterie.sandbox.processes.walls import wall_in
 
 HANG_UP_S_MAX = 2 * KILL_S_MAX
-"""The time for supervisors to end by themselves after the runner is gone."""
-_SUPERVISED = 1  # the owner of what descends from a supervisor
+"""How long supervisors have to exit on their own after the runner disconnects."""
+_SUPERVISED = 1  # the owner ID for descendants of a live supervisor
 
 
 def main() -> None:
-    """Serves one runner until it hangs up."""
+    """Serve one runner until it disconnects."""
     os.set_inheritable(ENGINE, False)
     os.closerange(ENGINE + 1, DESCRIPTOR_MAX)
     take_charge()
@@ -58,61 +61,63 @@ def main() -> None:
 
 
 class Foreman:
-    """Its children are supervisors, by pid, and orphans of supervisors that were killed."""
+    """The fork server. Its children are supervisors and the orphans of supervisors that were killed."""
 
     def __init__(self, runner: socket.socket) -> None:
         self._runner = runner
         self._supervisors: dict[int, int] = {}
         self._ends: dict[int, int] = {}
-        """The sockets to be closed, of supervisors that live, and of those whose orphans are still being killed."""
+        """The exit sockets of supervisors that are running or whose orphans are still being killed, by ID."""
         self._children = children_file()
         self._stopped: set[int] = set()
         self._killing_since = 0.0
 
     def serve(self) -> None:
-        """Forks and reaps until the runner's end closes and nothing is left."""
-        deaths = open_deaths()
+        """Fork and reap children until the runner has disconnected and no child remains."""
+        sigchld_fd = open_deaths()
         poll = select.poll()
         poll.register(ENGINE, select.POLLIN)
-        poll.register(deaths, select.POLLIN)
-        hung_up = 0.0
-        while not hung_up or self._supervisors or self._orphans():
-            ready = [descriptor for descriptor, _ in poll.poll(KILL_POLL_MS if self._stopped or hung_up else None)]
-            if deaths in ready:
-                os.read(deaths, READ_BYTES)
+        poll.register(sigchld_fd, select.POLLIN)
+        disconnected_at = 0.0
+        while not disconnected_at or self._supervisors or self._orphans():
+            ready = [
+                descriptor for descriptor, _ in poll.poll(KILL_POLL_MS if self._stopped or disconnected_at else None)
+            ]
+            if sigchld_fd in ready:
+                os.read(sigchld_fd, READ_BYTES)
                 self._reap()
             if ENGINE in ready and not self._serve_request():
                 poll.unregister(ENGINE)
-                hung_up = time.monotonic()
-            if hung_up and time.monotonic() > hung_up + HANG_UP_S_MAX:
+                disconnected_at = time.monotonic()
+            if disconnected_at and time.monotonic() > disconnected_at + HANG_UP_S_MAX:
                 for pid in self._supervisors:
                     send(pid, signal.SIGKILL)
-                if time.monotonic() > hung_up + 2 * HANG_UP_S_MAX:
-                    return  # what cannot be killed hangs in the kernel
+                if time.monotonic() > disconnected_at + 2 * HANG_UP_S_MAX:
+                    return  # the remaining processes are stuck in the kernel
             self._kill_orphans()
 
     def _serve_request(self) -> bool:
-        room = socket.CMSG_SPACE(2 * array.array("i").itemsize)
+        ancillary_size = socket.CMSG_SPACE(2 * array.array("i").itemsize)
         try:
-            data, ancillary, _, _ = self._runner.recvmsg(MESSAGE_BYTES_MAX, room, socket.MSG_CMSG_CLOEXEC)
+            data, ancillary, _, _ = self._runner.recvmsg(MESSAGE_BYTES_MAX, ancillary_size, socket.MSG_CMSG_CLOEXEC)
         except ConnectionResetError:
             data, ancillary = b"", []
         if not data:
             return False
         match marshal.loads(data):
             case ("supervise", id_, confinement):
-                control, end = array.array("i", ancillary[0][2])
+                control, exit_socket = array.array("i", ancillary[0][2])
                 pid = os.fork()
                 if pid == 0:
                     _supervise(control, lambda: confine(*confinement))
                 os.close(control)
                 self._supervisors[pid] = id_
-                self._ends[id_] = end
+                self._ends[id_] = exit_socket
             case ("kill", id_):
-                for pid in [pid for pid, each in self._supervisors.items() if each == id_]:
+                for pid in [pid for pid, supervisor_id in self._supervisors.items() if supervisor_id == id_]:
                     send(pid, signal.SIGKILL)
             case request:
-                raise ValueError(f"no such request: {request!r}")
+                raise ValueError(f"unknown request: {request!r}")
         return True
 
     def _reap(self) -> None:
@@ -120,48 +125,49 @@ class Foreman:
             while (dead := os.waitpid(-1, os.WNOHANG)[0]) != 0:
                 self._supervisors.pop(dead, None)
         except ChildProcessError:
-            return  # none is left
+            return  # no children remain
 
     def _orphans(self) -> list[int]:
         return [pid for pid in children_of_ours(self._children) if pid not in self._supervisors]
 
     def _kill_orphans(self) -> None:
-        """Kills once; then tells of those whose supervisors are gone if nothing is left of them.
+        """Run one round of killing orphans. When none remain, close the exit sockets of the dead supervisors.
 
-        What is stopped cannot fork: the next round kills it. Bounded, since what hangs in the kernel stays.
+        Each process is first stopped, so that it cannot fork, and killed in the next round. The rounds have a timeout,
+        because a process that is stuck in the kernel cannot be killed.
         """
         if len(self._ends) == len(self._supervisors) and not self._stopped:
             return
-        found: set[int] = set()
+        orphans: set[int] = set()
         if not self._stopped:
             self._killing_since = time.monotonic()
         if self._orphans() and time.monotonic() < self._killing_since + KILL_S_MAX:
             parents = {pid: state[0] for pid, state in living().items()}
             owners = dict.fromkeys(self._supervisors, _SUPERVISED)
-            found = {pid for pid in parents if owner_of(pid, parents, owners) == UNKNOWN}
-            for pid in found:
+            orphans = {pid for pid in parents if owner_of(pid, parents, owners) == UNKNOWN}
+            for pid in orphans:
                 send(pid, signal.SIGKILL if pid in self._stopped else signal.SIGSTOP)
-        self._stopped = found
-        if not found:
+        self._stopped = orphans
+        if not orphans:
             for id_ in self._ends.keys() - self._supervisors.values():
                 os.close(self._ends.pop(id_))
 
 
-def _supervise(control: int, confine_it: Callable[[], tuple[LimitKeeper, NetworkGateway | None]]) -> None:
-    """The work of a fork, until it ends."""
+def _supervise(control: int, apply_confinement: Callable[[], tuple[LimitKeeper, NetworkGateway | None]]) -> None:
+    """Run a supervisor in the forked child. Never returns."""
     try:
         os.dup2(control, ENGINE, inheritable=False)
         os.closerange(ENGINE + 1, DESCRIPTOR_MAX)
         engine = socket.socket(fileno=ENGINE)
         try:
-            limits, gateway = confine_it()
-            deny_tracing()  # steps are of the same user, and the runner believes what it is told here
+            limits, private_network = apply_confinement()
+            deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             engine.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
             return
         take_charge()
-        Supervisor(engine, limits, gateway).serve()
-    except BaseException as error:  # noqa: BLE001 - a fork must not go on as its parent
+        Supervisor(engine, limits, private_network).serve()
+    except BaseException as error:  # noqa: BLE001 - a forked child must not return into its parent's code
         sys.excepthook(type(error), error, error.__traceback__)
         os._exit(1)
     finally:
@@ -170,41 +176,44 @@ def _supervise(control: int, confine_it: Callable[[], tuple[LimitKeeper, Network
 
 def confine(
     level: str,
-    folder: str,
+    job_dir: str,
     tmp: str,
     shown: list[str],
     hidden: list[str],
-    layered: tuple[str, ...],
-    owned: str,
+    overlay_dirs: tuple[str, ...],
+    skeleton_dir: str,
     subordinate: tuple[int, ...],
     network: bool,
-    gateway: str | None,
-    groups: list[str],
-    events: list[str],
+    slirp_program: str | None,
+    cgroup_files: list[str],
+    oom_event_files: list[str],
     limits: tuple[float, int, int, int, int],
 ) -> tuple[LimitKeeper, NetworkGateway | None]:
-    """Goes on within limits, and behind the walls of a level: "bwrap", "landlock", or "host", which has none.
+    """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
-    Everything of the job is below `folder`, with what becomes its /tmp. `layered` and `owned` are for "bwrap". `groups`
-    are the `cgroup.procs` of control groups to join; for `events` and `limits` see `LimitKeeper`. `gateway` is the
-    program that connects a network of the job's own; None: that of the machine. Raises OSError.
+    All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs` and
+    `skeleton_dir` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files of the cgroups to join. For
+    `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
+    to use the host's network. Raise OSError on failure.
     """
-    for group in groups:
-        with open(group, "w") as file:
+    for cgroup_file in cgroup_files:
+        with open(cgroup_file, "w") as file:
             file.write("0")
     _, memory, *_ = limits
-    kept = LimitKeeper(*limits, [folder], events)
-    way_out = NetworkGateway(gateway, shown, hidden) if gateway and network else None
+    enforcer = LimitKeeper(*limits, [job_dir], oom_event_files)
+    private_network = NetworkGateway(slirp_program, shown, hidden) if slirp_program and network else None
     match level:
         case "bwrap":
-            wall_in(folder, tmp, shown, hidden, network, memory, way_out, layered, owned, subordinate)
+            wall_in(
+                job_dir, tmp, shown, hidden, network, memory, private_network, overlay_dirs, skeleton_dir, subordinate
+            )
             keep_from_abstract_sockets()
         case "landlock":
             keep_apart(memory)
-            lock_in([folder], shown, hidden)
+            lock_in([job_dir], shown, hidden)
         case "host":
             pass
         case _:
-            raise ValueError(f"no such level: {level}")
-    kept.apply(has_own_users=level == "bwrap" and os.geteuid() != 0)
-    return kept, way_out
+            raise ValueError(f"unknown isolation level: {level}")
+    enforcer.apply(has_own_users=level == "bwrap" and os.geteuid() != 0)
+    return enforcer, private_network

@@ -1,6 +1,6 @@
-"""Walls without namespaces: what is not allowed by name is out of reach, for this process and all that it starts.
+"""A sandbox without namespaces: this process and its descendants can only access paths that are explicitly allowed.
 
-Source: docs.kernel.org/userspace-api/landlock.html. It cannot deny stat(2), nor a connection to a socket with a path.
+Landlock cannot deny stat(2) or connections to pathname sockets. Source: docs.kernel.org/userspace-api/landlock.html.
 """
 
 import ctypes
@@ -17,7 +17,7 @@ from coterie.sandbox.processes.system_calls import (
     renounce_privileges,
 )
 
-ABI_MIN = 2  # the first that lets a file be renamed into another folder; Linux 5.19
+ABI_MIN = 2  # the first version that allows renames across directories (Linux 5.19)
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _TRUNCATE = 1, 2, 4, 8, 1 << 14
 _ALL_OF_ABI_2 = (1 << 14) - 1
 _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
@@ -28,25 +28,24 @@ _CREATE_RULESET_VERSION, _RULE_PATH_BENEATH = 1, 1
 
 
 def landlock_abi() -> int:
-    """The version that this kernel has. Raises OSError where it has none, or has it switched off."""
+    """Return the kernel's Landlock ABI version. Raise OSError if Landlock is unsupported or disabled."""
     return call(LANDLOCK_CREATE_RULESET, "landlock", None, ctypes.c_size_t(0), ctypes.c_uint(_CREATE_RULESET_VERSION))
 
 
 def lock_in(writable: list[str], shown: list[str], hidden: list[str]) -> None:
-    """Restricts this process: it reads what is not `hidden` or is `shown`, and writes what is `writable`.
+    """Restrict this process to writing `writable`, and to reading paths that are `shown` or not `hidden`.
 
-    What is hidden below a shown folder stays hidden.
-
-    Paths are absolute and without links. Raises OSError where the kernel has no Landlock, or too old a one.
+    A hidden directory inside a shown one stays hidden. Paths must be absolute and free of symlinks. Raise OSError if
+    Landlock is unavailable or too old.
     """
     abi = landlock_abi()
     if abi < ABI_MIN:
-        raise OSError(f"the kernel's Landlock has version {abi}; {ABI_MIN} is needed")
+        raise OSError(f"the kernel supports Landlock ABI version {abi}, but version {ABI_MIN} is required")
     rights = _ALL_OF_ABI_2 | (_TRUNCATE if abi >= _ABI_TRUNCATE else 0)
     ruleset = _create_ruleset(rights, _SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS if abi >= _ABI_SCOPES else 0)
-    unseen = {*hidden, "/dev"}
+    excluded = {*hidden, "/dev"}
     for root in ("/", *shown):
-        for path in _visible(root, unseen):
+        for path in _visible(root, excluded):
             _allow(ruleset, path, rights & _READ)
     for path in (*writable, "/dev/shm", "/dev/pts", "/dev/ptmx", *(f"/dev/{name}" for name in DEVICES)):
         _allow(ruleset, path, rights)
@@ -55,7 +54,7 @@ def lock_in(writable: list[str], shown: list[str], hidden: list[str]) -> None:
 
 
 def keeps_abstract_sockets() -> bool:
-    """Tells whether this kernel can keep a job from the abstract sockets of others: Linux 6.12."""
+    """Return whether the kernel can block access to other processes' abstract sockets (Linux 6.12 or later)."""
     try:
         return landlock_abi() >= _ABI_SCOPES
     except OSError:
@@ -63,16 +62,16 @@ def keeps_abstract_sockets() -> bool:
 
 
 def keep_from_abstract_sockets() -> None:
-    """Leaves this process, and all that it starts, only the abstract sockets that they make; files stay as they are.
+    """Restrict this process and its descendants to the abstract sockets that they create. File access is unaffected.
 
-    Privileges are renounced by now. Does nothing where the kernel cannot do it.
+    Privileges must already have been dropped. Do nothing if the kernel lacks support.
     """
     if keeps_abstract_sockets():
         _restrict_to(_create_ruleset(0, _SCOPE_ABSTRACT_SOCKETS))
 
 
 def _create_ruleset(files: int, scopes: int) -> int:
-    attributes = (ctypes.c_uint64 * 3)(files, 0, scopes)  # the second is of the network
+    attributes = (ctypes.c_uint64 * 3)(files, 0, scopes)  # the second field holds the network rights
     size = ctypes.c_size_t(ctypes.sizeof(attributes) if scopes else 8)
     return call(LANDLOCK_CREATE_RULESET, "landlock", ctypes.byref(attributes), size, ctypes.c_uint(0))
 
@@ -83,31 +82,31 @@ def _restrict_to(ruleset: int) -> None:
 
 
 def _visible(path: str, hidden: set[str]) -> Iterator[str]:
-    """The largest trees below `path` that hold nothing hidden: rules can only add."""
+    """Yield the largest subtrees of `path` that contain nothing hidden. Landlock rules can only grant access."""
     if path in hidden or os.path.islink(path):
-        return  # where a link leads there is a rule of its own, if it may be read
-    beneath = path.rstrip("/") + "/"
-    if not any(each.startswith(beneath) for each in hidden):
+        return  # a symlink's target gets its own rule if it is readable
+    prefix = path.rstrip("/") + "/"
+    if not any(hidden_path.startswith(prefix) for hidden_path in hidden):
         yield path
         return
     try:
         names = os.listdir(path)
     except PermissionError:
-        return  # nor may the steps list it
+        return  # steps cannot list it either
     for name in names:
-        yield from _visible(beneath + name, hidden)
+        yield from _visible(prefix + name, hidden)
 
 
 def _allow(ruleset: int, path: str, rights: int) -> None:
     try:
-        place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     except (FileNotFoundError, PermissionError):
         return
     try:
-        if not stat.S_ISDIR(os.fstat(place).st_mode):
+        if not stat.S_ISDIR(os.fstat(descriptor).st_mode):
             rights &= _OF_FILES
-        # struct landlock_path_beneath_attr is packed: 8 bytes of rights, 4 of the descriptor.
-        rule = rights.to_bytes(8, "little") + place.to_bytes(4, "little")
+        # struct landlock_path_beneath_attr is packed: 8 bytes for the rights, 4 for the descriptor.
+        rule = rights.to_bytes(8, "little") + descriptor.to_bytes(4, "little")
         call(LANDLOCK_ADD_RULE, path, ruleset, ctypes.c_uint(_RULE_PATH_BENEATH), rule, ctypes.c_uint(0))
     finally:
-        os.close(place)
+        os.close(descriptor)

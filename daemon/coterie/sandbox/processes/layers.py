@@ -1,7 +1,7 @@
-"""Layers of a job's own over folders of the machine: it alone sees what it changes there, and the changes go with it.
+"""Per-job overlay mounts on host directories. A job's changes are private and are discarded when it ends.
 
-They are overlay file systems; docs.kernel.org/filesystems/overlayfs.html. An ordinary user may have them over its own
-folders since Linux 5.11. The standard library is all it may import, see supervisor.py.
+Since Linux 5.11, unprivileged users can mount overlays on directories that they own. See
+docs.kernel.org/filesystems/overlayfs.html. This module may only import the standard library; see supervisor.py.
 """
 
 import os
@@ -15,26 +15,26 @@ _NODEV = 4
 _MOUNTS = "/proc/self/mountinfo"
 
 
-def make_layer(path: str, room: str, owned: str = "") -> int:
-    """A descriptor of a folder that can be written, to be mounted over `path`; the changes are in `room`.
+def make_layer(path: str, scratch_dir: str, skeleton_dir: str = "") -> int:
+    """Return a descriptor for a writable overlay to mount on `path`. Changes are stored in `scratch_dir`.
 
-    Where the folder is another user's, a copy of it below `owned` lets this user change it.
-    Raises OSError, for example where `room` is on an overlay file system itself.
+    If another user owns the directory, its copy under `skeleton_dir` makes it writable for this user. Raise OSError on
+    failure, for example if `scratch_dir` is itself on an overlay file system.
     """
-    below = [path] if not owned or not os.path.isdir(owned + path) else [owned + path, path]
-    texts = {"lowerdir": ":".join(each.replace("\\", "\\\\").replace(":", "\\:") for each in below)}
+    lower_dirs = [path] if not skeleton_dir or not os.path.isdir(skeleton_dir + path) else [skeleton_dir + path, path]
+    options = {"lowerdir": ":".join(lower_dir.replace("\\", "\\\\").replace(":", "\\:") for lower_dir in lower_dirs)}
     for option, name in (("upperdir", "changes"), ("workdir", "work")):
-        os.makedirs(place := os.path.join(room, name))
-        texts[option] = place
-    folder = os.stat(path)
-    os.chmod(texts["upperdir"], folder.st_mode)  # the top of the layer shows the mode and the owner of this one
+        os.makedirs(directory := os.path.join(scratch_dir, name))
+        options[option] = directory
+    status = os.stat(path)
+    os.chmod(options["upperdir"], status.st_mode)  # the overlay's root takes its mode and owner from upperdir
     if os.geteuid() == 0:
-        os.chown(texts["upperdir"], folder.st_uid, folder.st_gid)
+        os.chown(options["upperdir"], status.st_uid, status.st_gid)
     context = call(_FSOPEN, "overlay", b"overlay", _CLOEXEC)
     try:
-        for option, text in texts.items():
-            call(_FSCONFIG, path, context, _SET_STRING, option.encode(), os.fsencode(text), 0)
-        # Nobody needs the changes after a crash, so programs do not wait for the disk.
+        for option, value in options.items():
+            call(_FSCONFIG, path, context, _SET_STRING, option.encode(), os.fsencode(value), 0)
+        # The changes need not survive a crash, so `volatile` skips syncing to disk.
         for flag in ("volatile", *(() if os.geteuid() == 0 else ("userxattr",))):
             call(_FSCONFIG, path, context, _SET_FLAG, flag.encode(), None, 0)
         call(_FSCONFIG, path, context, _CREATE, None, None, 0)
@@ -43,27 +43,27 @@ def make_layer(path: str, room: str, owned: str = "") -> int:
         os.close(context)
 
 
-def attach_layer(layer: int, path: str, mounted: dict[str, int]) -> None:
-    """Mounts it, and on it what was mounted below that path: an overlay shows nothing of other file systems."""
-    attach_tree(layer, path)
-    os.close(layer)
-    for place, tree in mounted.items():
-        if place.startswith(f"{path}/") and os.path.exists(place):
+def attach_layer(overlay: int, path: str, submounts: dict[str, int]) -> None:
+    """Mount an overlay on `path`, then restore the submounts, which an overlay would otherwise hide."""
+    attach_tree(overlay, path)
+    os.close(overlay)
+    for mount_point, tree in submounts.items():
+        if mount_point.startswith(f"{path}/") and os.path.exists(mount_point):
             make_read_only(tree)
-            attach_tree(tree, place)
+            attach_tree(tree, mount_point)
 
 
-def enter_own_root(room: str) -> None:
-    """Makes a folder of the job the root, with all that lies in the root now mounted in it.
+def enter_own_root(root_dir: str) -> None:
+    """Create the directory `root_dir`, bind-mount every top-level entry into it, and chroot to it.
 
-    So packages can put new folders and links beside /usr, as libc6-i386 does. An overlay over the root would show
-    nothing of what is mounted below it. The folder is `room`, a new one.
+    This lets packages such as libc6-i386 create directories and symlinks next to /usr. An overlay on the root would
+    hide all submounts.
     """
-    os.mkdir(room)
+    os.mkdir(root_dir)
     names = os.listdir("/")
     links = {name: os.readlink(f"/{name}") for name in names if os.path.islink(f"/{name}")}
     trees = {name: clone_tree(f"/{name}") for name in names if name not in links}
-    attach_tree(root := clone_tree(room), "/")
+    attach_tree(root := clone_tree(root_dir), "/")
     os.fchdir(root)
     for name, target in links.items():
         os.symlink(target, name)
@@ -79,15 +79,15 @@ def enter_own_root(room: str) -> None:
 
 
 def mounted_below(paths: list[str]) -> dict[str, int]:
-    """Descriptors of what is mounted below the paths, by place; what is mounted below that comes with it."""
-    found: dict[str, int] = {}
+    """Clone the mounts under `paths` recursively, and return their descriptors by mount point."""
+    submounts: dict[str, int] = {}
     with open(_MOUNTS, errors="surrogateescape") as file:
-        places = sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
-    for place in places:
-        if _is_below(place, paths) and not _is_below(place, list(found)):
-            found[place] = clone_tree(place)
-    return found
+        mount_points = sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
+    for mount_point in mount_points:
+        if _is_below(mount_point, paths) and not _is_below(mount_point, list(submounts)):
+            submounts[mount_point] = clone_tree(mount_point)
+    return submounts
 
 
-def _is_below(place: str, folders: list[str]) -> bool:
-    return place.startswith(tuple(f"{folder}/" for folder in folders))
+def _is_below(path: str, directories: list[str]) -> bool:
+    return path.startswith(tuple(f"{directory}/" for directory in directories))

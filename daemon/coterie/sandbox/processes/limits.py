@@ -1,4 +1,4 @@
-"""Keeps a job within the limits of its worker: by the kernel where it can, and by looking where it cannot."""
+"""Enforces a job's resource limits, through the kernel where possible and by polling otherwise."""
 
 import os
 import resource
@@ -9,31 +9,39 @@ from coterie.sandbox.processes.shared_memory import SharedMemory, places
 
 LOOK_S = 0.5
 SPARE_PROCESSES = 8
-"""Processes that the kernel allows beyond the limit: for those that supervise, and to see that the limit is reached."""
+"""Extra processes that the kernel allows, for the supervising processes and to detect that the limit was reached."""
 _SIGXFSZ = 25
-_WALK_SHARE = 20  # a walk through the job's folders may take one twentieth of the time
+_WALK_SHARE = 20  # scanning the job's directories may use at most 1/20 of the time
 _WALK_S_MIN = 1.0
-_ENTRY_BYTES_MIN = 512  # an empty file takes an inode at least
+_ENTRY_BYTES_MIN = 512  # even an empty file uses an inode
 _BLOCK_BYTES = 512
-_NPROC_OF_NAMESPACES = (5, 14)  # Linux counts processes by user namespace since then
+_NPROC_OF_NAMESPACES = (5, 14)  # since this version, Linux counts processes per user namespace
 
 
 class LimitKeeper:
-    """The limits of a job; 0 is no limit. `disk`: bytes below `folders`; `memory`: bytes of all its processes.
+    """The enforcer of a job's resource limits, where 0 means unlimited.
 
-    `events` are files of control groups in which the kernel counts what it killed for want of memory.
+    `disk` limits the bytes under `directories`, and `memory` the bytes used by all of the job's processes.
+    `oom_event_files` are the cgroup files in which the kernel counts OOM kills.
     """
 
     def __init__(
-        self, cpus: float, memory: int, processes: int, disk: int, files: int, folders: list[str], events: list[str]
+        self,
+        cpus: float,
+        memory: int,
+        processes: int,
+        disk: int,
+        files: int,
+        directories: list[str],
+        oom_event_files: list[str],
     ) -> None:
         self._cpus = cpus
         self._memory = memory
         self._processes = processes
         self._disk = disk
         self._files = files
-        self._folders = folders
-        self._events = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in events]
+        self._folders = directories
+        self._events = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in oom_event_files]
         self._kills = self._count_kills()
         self._shared_outside = places()
         self._shared = SharedMemory(self._shared_outside)
@@ -44,9 +52,9 @@ class LimitKeeper:
         self._is_memory_full = False
 
     def apply(self, has_own_users: bool) -> None:
-        """Sets what the kernel holds each process to, and with users of its own (a user namespace) the whole job.
+        """Set the per-process limits and, in a user namespace, the job-wide process limit.
 
-        The walls stand by now.
+        Call this after entering the sandbox.
         """
         self._shared = SharedMemory(self._shared_outside)
         _lower(resource.RLIMIT_NOFILE, self._files)
@@ -54,26 +62,26 @@ class LimitKeeper:
         if has_own_users and _kernel() >= _NPROC_OF_NAMESPACES:
             _lower(resource.RLIMIT_NPROC, self._processes and self._processes + SPARE_PROCESSES)
         if self._cpus:
-            mine = sorted(os.sched_getaffinity(0))
+            allowed_cpus = sorted(os.sched_getaffinity(0))
             count = max(1, -int(-self._cpus // 1))
-            first = os.getpid() % len(mine)  # or all jobs would share the first ones
-            os.sched_setaffinity(0, (mine + mine)[first : first + count])
+            first = os.getpid() % len(allowed_cpus)  # otherwise all jobs would share the first CPUs
+            os.sched_setaffinity(0, (allowed_cpus + allowed_cpus)[first : first + count])
 
     def exceeded(self) -> str:
-        """The limit that the job is beyond, as a sentence; empty for none."""
-        found = descendants()
-        self._shared.notice(found)
-        if self._processes and len(found) >= self._processes:
+        """Return a message about the limit that the job has exceeded, or an empty string."""
+        processes = descendants()
+        self._shared.notice(processes)
+        if self._processes and len(processes) >= self._processes:
             return self._of_processes()
-        if self._memory and not self._events and self._used_memory(found) > self._memory:
+        if self._memory and not self._events and self._used_memory(processes) > self._memory:
             return self._of_memory()
-        if self._disk and self._used_disk(found) > self._disk_allowed:
-            self._disk_allowed = self._measured  # steps that clean up may run
-            return f"The job wrote more than the {size_text(self._disk)} that it may keep on the disk (job_disk)."
+        if self._disk and self._used_disk(processes) > self._disk_allowed:
+            self._disk_allowed = self._measured  # allow cleanup steps to run
+            return f"The job exceeded its disk limit of {size_text(self._disk)} (job_disk)."
         return ""
 
     def reason_for(self, status: int) -> str:
-        """The limit by which a command ended, where the kernel saw to it."""
+        """Return a message if a command failed because of a kernel-enforced limit, or an empty string."""
         kills = self._count_kills()
         if kills > self._kills:
             self._kills = kills
@@ -82,48 +90,54 @@ class LimitKeeper:
             return self._of_processes()
         number = os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status) - 128
         if self._disk and number == _SIGXFSZ:
-            return (
-                f"The job wrote a file of more than {size_text(self._disk)}, which is all that it may keep (job_disk)."
-            )
+            return f"The job wrote a file larger than its disk limit of {size_text(self._disk)} (job_disk)."
         return ""
 
     def _of_processes(self) -> str:
-        return f"The job ran {self._processes} processes at a time, which is beyond its limit (job_processes)."
+        return f"The job reached its limit of {self._processes} concurrent processes (job_processes)."
 
     def before_kill(self, processes: list[int]) -> None:
-        """Finds out what the job's processes have in shared memory."""
+        """Record the shared memory of the job's processes before they are killed."""
         self._shared.notice(processes)
 
     def after_kill(self) -> None:
-        """The job loses what it keeps in shared memory, if that was too much: steps that clean up may run."""
+        """Free the job's shared memory if it exceeded the memory limit, so that cleanup steps can run."""
         if self._is_memory_full:
             self._is_memory_full = False
             self._shared.clear()
 
     def end(self) -> None:
-        """Removes what the job has left in the machine's shared memory; its own ends with it."""
+        """Remove the job's leftovers from the host's shared memory. Private shared memory is freed automatically."""
         self._shared.leave()
 
     def _of_memory(self) -> str:
         self._is_memory_full = True
-        return f"The job used more than its {size_text(self._memory)} of memory (job_memory)."
+        return f"The job exceeded its memory limit of {size_text(self._memory)} (job_memory)."
 
     def _used_memory(self, processes: list[int]) -> int:
-        """The memory of the job alone. What forks share counts once, which takes longer to find out."""
-        kept = self._shared.kept(processes)
-        apart = sum(kept.values()) + self._shared.stored()
-        used = apart + sum(memory_of(pid, exact=False) for pid in processes)
+        """Return the job's memory use.
+
+        A fast estimate is used while it is within the limit. The slower exact measurement counts shared pages once.
+        """
+        shared_files = self._shared.kept(processes)
+        shared_bytes = sum(shared_files.values()) + self._shared.stored()
+        used = shared_bytes + sum(memory_of(pid, exact=False) for pid in processes)
         if used <= self._memory:
             return used
-        return apart + sum(memory_of(pid, exact=True) + self._shared.mapped(pid, kept) for pid in processes)
+        return shared_bytes + sum(
+            memory_of(pid, exact=True) + self._shared.mapped(pid, shared_files) for pid in processes
+        )
 
     def _used_disk(self, processes: list[int]) -> int:
-        """The last measurement. It is renewed after a while, or when the disk has filled by as much as was left."""
-        now, taken = time.monotonic(), _taken(self._folders)
-        if now >= self._walk_at or taken - self._taken > self._disk_allowed - self._measured:
-            self._taken = taken
-            self._measured = sum(size_of_tree(folder) for folder in self._folders)
-            self._measured += _size_of_nameless(processes, {os.stat(folder).st_dev for folder in self._folders})
+        """Return the job's cached disk use.
+
+        Rescan periodically, or as soon as the file system's use has grown by more than the job's remaining quota.
+        """
+        now, file_system_used = time.monotonic(), _taken(self._folders)
+        if now >= self._walk_at or file_system_used - self._taken > self._disk_allowed - self._measured:
+            self._taken = file_system_used
+            self._measured = sum(size_of_tree(directory) for directory in self._folders)
+            self._measured += _size_of_nameless(processes, {os.stat(directory).st_dev for directory in self._folders})
             self._walk_at = now + max(_WALK_S_MIN, _WALK_SHARE * (time.monotonic() - now))
         return self._measured
 
@@ -135,11 +149,11 @@ class LimitKeeper:
         return total
 
 
-def _lower(which: int, limit: int) -> None:
-    """Sets a limit, unless there is a lower one."""
-    _, hard = resource.getrlimit(which)
+def _lower(kind: int, limit: int) -> None:
+    """Set a resource limit unless a lower one is already in effect."""
+    _, hard = resource.getrlimit(kind)
     if limit and (hard == resource.RLIM_INFINITY or limit < hard):
-        resource.setrlimit(which, (limit, limit))
+        resource.setrlimit(kind, (limit, limit))
 
 
 def _kernel() -> tuple[int, int]:
@@ -147,15 +161,15 @@ def _kernel() -> tuple[int, int]:
     return int(major), int("".join(character for character in minor if character.isdigit()) or 0)
 
 
-def _taken(folders: list[str]) -> int:
-    """Bytes that are in use on the file systems of the folders, by whomever."""
-    states = {state.f_fsid: (state.f_blocks - state.f_bfree) * state.f_frsize for state in map(os.statvfs, folders)}
+def _taken(directories: list[str]) -> int:
+    """Return the total bytes in use on the file systems that contain `directories`."""
+    states = {state.f_fsid: (state.f_blocks - state.f_bfree) * state.f_frsize for state in map(os.statvfs, directories)}
     return sum(states.values())
 
 
-def size_of_tree(folder: str) -> int:
-    """Bytes on the disk below a folder; what cannot be read, or goes away meanwhile, does not count."""
-    total, pending = 0, [folder]
+def size_of_tree(directory: str) -> int:
+    """Return the disk use of a directory tree in bytes, skipping entries that are unreadable or disappear."""
+    total, pending = 0, [directory]
     while pending:
         try:
             entries = list(os.scandir(pending.pop()))
@@ -168,12 +182,12 @@ def size_of_tree(folder: str) -> int:
     return total
 
 
-def _size_of_nameless(processes: list[int], disks: set[int]) -> int:
-    """Bytes of files on those disks that were removed, and stay for as long as one of the processes has them open."""
+def _size_of_nameless(processes: list[int], devices: set[int]) -> int:
+    """Return the size of the deleted files on `devices` that `processes` still have open."""
     sizes = {
         (status.st_dev, status.st_ino): status.st_blocks * _BLOCK_BYTES
         for status in open_files(processes)
-        if status.st_nlink == 0 and status.st_dev in disks
+        if status.st_nlink == 0 and status.st_dev in devices
     }
     return sum(sizes.values())
 
@@ -186,7 +200,7 @@ def _size_of(entry: "os.DirEntry[str]") -> int:
 
 
 def size_text(amount: int) -> str:
-    """An amount of bytes as people read it."""
+    """Format a number of bytes with binary units."""
     for unit, name in ((2**30, "GiB"), (2**20, "MiB"), (2**10, "KiB")):
         if amount >= unit:
             return f"{amount / unit:.4g} {name}"

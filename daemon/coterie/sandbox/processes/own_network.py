@@ -1,4 +1,4 @@
-"""The supervisor's side of a network of a job's own; `gateway.py` is the other, and stays outside the job's walls."""
+"""The supervisor's side of a job's private network. The other side, `network_helper.py`, runs outside the sandbox."""
 
 import _socket as socket  # see supervisor.py
 import array
@@ -10,39 +10,42 @@ import sys
 from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX
 
 NAME_SERVER = "10.0.2.3"
-"""slirp4netns passes questions that go there on to the machine's own name server, also to one on its loopback."""
+"""The address at which slirp4netns forwards DNS queries to the host's resolver, even one on the loopback interface."""
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_OF_OURS = 3
 _LOW_PORTS = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 
 
 class NetworkGateway:
-    """Make it before the walls stand, with what they show and hide. `program` is slirp4netns."""
+    """A job's private network, connected through the network helper. `program` is the path of slirp4netns.
+
+    Create it before entering the sandbox, with the same `shown` and `hidden` paths.
+    """
 
     def __init__(self, program: str, shown: list[str], hidden: list[str]) -> None:
         self._program = program
-        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._channel, helper_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         if os.fork() == 0:
-            _become_gateway(theirs.detach(), program, shown, hidden)
-        theirs.close()
+            _become_gateway(helper_socket.detach(), program, shown, hidden)
+        helper_socket.close()
 
     def connect(self) -> None:
-        """Gives this process, which has an empty network namespace, a way out. Raises OSError."""
+        """Connect this process's empty network namespace to the outside. Raise OSError on failure."""
         with open(_LOW_PORTS, "w") as file:
-            file.write("0")  # steps may listen where they like, and services have any port
-        places = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
-        self._send(b"connect", places)
-        for place in places:
-            os.close(place)
-        refusal = self._channel.recv(_MESSAGE_BYTES_MAX)
-        if refusal != b"connected":
-            raise OSError(errno.ENETUNREACH, refusal.decode("utf-8", "replace"), self._program)
+            file.write("0")  # let steps and services listen on any port
+        namespaces = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
+        self._send(b"connect", namespaces)
+        for namespace in namespaces:
+            os.close(namespace)
+        reply = self._channel.recv(_MESSAGE_BYTES_MAX)
+        if reply != b"connected":
+            raise OSError(errno.ENETUNREACH, reply.decode("utf-8", "replace"), self._program)
 
-    def open_port(self, port: int, at: int) -> None:
-        """Gives the job this port of the machine's 127.0.0.1, as its own port `at`. Raises OSError."""
+    def open_port(self, port: int, job_port: int) -> None:
+        """Forward `job_port` in the job's network to `port` on the host's 127.0.0.1. Raise OSError on failure."""
         listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         try:
-            listener.bind(("127.0.0.1", at))
+            listener.bind(("127.0.0.1", job_port))
             listener.listen()
             self._send(marshal.dumps(port), [listener.fileno()])
         finally:
@@ -53,20 +56,20 @@ class NetworkGateway:
 
 
 def name_servers(text: str) -> str:
-    """The job's /etc/resolv.conf, from that of the machine, whose loopback the job does not reach."""
+    """Derive the job's /etc/resolv.conf from the host's, replacing loopback resolvers, which the job cannot reach."""
     lines = [line for line in text.splitlines() if not line.startswith(("nameserver 127.", "nameserver ::1"))]
     return "\n".join([f"nameserver {NAME_SERVER}", *lines, ""])
 
 
 def _become_gateway(channel: int, program: str, shown: list[str], hidden: list[str]) -> None:
-    """The work of the fork, until the supervisor has ended."""
+    """Run the network helper in the forked child until the supervisor exits. Never returns."""
     try:
         os.closerange(_FIRST_OF_OURS, channel)
         os.closerange(channel + 1, DESCRIPTOR_MAX)
-        from coterie.sandbox.processes.gateway import serve  # its imports would cost every job a fork of them
+        from coterie.sandbox.processes.gateway import serve  # lazy: its imports slow down forks
 
         serve(channel, program, shown, hidden)
-    except BaseException as error:  # noqa: BLE001 - a fork must not go on as its parent
+    except BaseException as error:  # noqa: BLE001 - a forked child must not return into its parent's code
         sys.excepthook(type(error), error, error.__traceback__)
     finally:
         os._exit(0)

@@ -1,16 +1,16 @@
-"""Reads processes and their parents from proc(5) for a supervisor; it has the standard library alone."""
+"""Reads the process table from proc(5) for supervisors. This module may only import the standard library."""
 
 import os
 import stat
 from collections.abc import Iterator
 
-UNKNOWN = 0  # the owner of processes that cannot be told to belong to one
+UNKNOWN = 0  # the owner ID of processes that cannot be attributed to a command
 READ_BYTES = 4096
 TRACKING_VARIABLE = "COTERIE_TRACKING_ID"
 
 
 def send(pid: int, number: int) -> None:
-    """Sends a signal to a process, or to the group of a negative one, that may have ended or not be ours."""
+    """Signal a process, or a process group if `pid` is negative. Ignore a missing process or a permission error."""
     try:
         os.kill(pid, number)
     except (ProcessLookupError, PermissionError):
@@ -25,10 +25,10 @@ def children_file() -> int | None:
 
 
 def children_of_ours(file: int | None) -> list[int]:
-    """Our own children, living and dead."""
-    own = os.getpid()
+    """Return the PIDs of this process's children, including zombies."""
+    current_pid = os.getpid()
     if file is None:
-        return [pid for pid, (parent, _) in living().items() if parent == own]
+        return [pid for pid, (parent, _) in living().items() if parent == current_pid]
     os.lseek(file, 0, os.SEEK_SET)
     text = b""
     while chunk := os.read(file, READ_BYTES):
@@ -37,16 +37,16 @@ def children_of_ours(file: int | None) -> list[int]:
 
 
 def living() -> dict[int, tuple[int, int]]:
-    """Parent and session of every process, without the dead that nobody has collected."""
+    """Return the parent PID and session ID of every process except zombies."""
     states = {int(name): state_of(int(name)) for name in os.listdir("/proc") if name.isdigit()}
     return {pid: state for pid, state in states.items() if state is not None}
 
 
 def state_of(pid: int) -> tuple[int, int] | None:
-    """Parent and session of a process; None for the dead."""
+    """Return a process's parent PID and session ID, or None if it is dead."""
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            # pid (comm) state ppid pgrp session …; comm may hold blanks and brackets. proc(5)
+            # Format (proc(5)): pid (comm) state ppid pgrp session …, where comm may contain spaces and parentheses.
             fields = file.read(1024).rpartition(b")")[2].split(None, 5)
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return None
@@ -54,14 +54,14 @@ def state_of(pid: int) -> tuple[int, int] | None:
 
 
 def owner_of(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
-    """The command of the nearest ancestor that is known to belong to one; None for what does not descend from us."""
-    own = os.getpid()
-    found = None if pid == own else UNKNOWN
+    """Return the owner of the nearest ancestor in `owners`, or UNKNOWN. Return None if `pid` is not a descendant."""
+    current_pid = os.getpid()
+    owner = None if pid == current_pid else UNKNOWN
     for _ in range(len(parents)):
-        if pid == own:
-            return found
-        if not found and pid in owners:
-            found = owners[pid]
+        if pid == current_pid:
+            return owner
+        if not owner and pid in owners:
+            owner = owners[pid]
         if pid not in parents:
             return None
         pid = parents[pid]
@@ -69,32 +69,33 @@ def owner_of(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int |
 
 
 def descendants() -> list[int]:
-    """The living processes that descend from this one."""
+    """Return the PIDs of this process's live descendants."""
     parents = {pid: state[0] for pid, state in living().items()}
     return [pid for pid in parents if owner_of(pid, parents, {}) is not None]
 
 
 def memory_of(pid: int, exact: bool) -> int:
-    """Bytes that a process has for itself in memory; `exact` leaves out its share of what others have too.
+    """Return a process's memory use in bytes.
 
-    Otherwise shared memory that it has mapped counts too.
+    With `exact`, return its proportional share of anonymous memory (PSS). Otherwise, return its resident anonymous
+    memory plus the shared memory that it has mapped.
     """
-    name, counted = ("smaps_rollup", (b"Pss_Anon:",)) if exact else ("status", (b"RssAnon:", b"RssShmem:"))
+    name, field_names = ("smaps_rollup", (b"Pss_Anon:",)) if exact else ("status", (b"RssAnon:", b"RssShmem:"))
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:
-            return sum(int(line.split()[1]) * 1024 for line in file if line.startswith(counted))
+            return sum(int(line.split()[1]) * 1024 for line in file if line.startswith(field_names))
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return 0
 
 
 def open_files(processes: list[int]) -> Iterator[os.stat_result]:
-    """The open files of the processes, once for each descriptor."""
+    """Yield the status of each file that `processes` have open, once per descriptor."""
     for pid in processes:
         try:
-            opened = os.listdir(f"/proc/{pid}/fd")
+            descriptors = os.listdir(f"/proc/{pid}/fd")
         except OSError:
-            continue  # it has ended, or is another user by now
-        for number in opened:
+            continue  # the process has exited or changed its user
+        for number in descriptors:
             try:
                 yield os.stat(f"/proc/{pid}/fd/{number}")
             except OSError:
@@ -102,23 +103,23 @@ def open_files(processes: list[int]) -> Iterator[os.stat_result]:
 
 
 def writable_paths(pid: int) -> Iterator[str]:
-    """The paths of what a process may write to, since it has it open or shares its memory."""
+    """Yield the paths that a process has opened or mapped for writing."""
     try:
         for number in os.listdir(f"/proc/{pid}/fd"):
             link = f"/proc/{pid}/fd/{number}"
-            if os.lstat(link).st_mode & stat.S_IWUSR:  # how it was opened: proc(5)
+            if os.lstat(link).st_mode & stat.S_IWUSR:  # the symlink's mode reflects the open mode; see proc(5)
                 yield os.readlink(link)
         with open(f"/proc/{pid}/maps", errors="surrogateescape") as file:
             for line in file:
-                words = line.rstrip("\n").split(None, 5)  # addresses, rights, offset, device, inode, path
-                if len(words) > 5 and words[1].startswith("rw"):
-                    yield words[5]
+                fields = line.rstrip("\n").split(None, 5)  # address, perms, offset, device, inode, path
+                if len(fields) > 5 and fields[1].startswith("rw"):
+                    yield fields[5]
     except OSError:
-        return  # it has ended, or is another user by now
+        return  # the process has exited or changed its user
 
 
 def group_lives(group: int) -> bool:
-    """Is a process left of that group?"""
+    """Return whether a process group still has members."""
     try:
         os.killpg(group, 0)
     except ProcessLookupError:
@@ -129,12 +130,12 @@ def group_lives(group: int) -> bool:
 
 
 def tracked_command(pid: int) -> int:
-    """The command that is named by a process's environment."""
-    start = TRACKING_VARIABLE.encode() + b"="
+    """Return the command ID from a process's tracking variable, or UNKNOWN."""
+    prefix = TRACKING_VARIABLE.encode() + b"="
     try:
         with open(f"/proc/{pid}/environ", "rb") as file:
-            found = [entry for entry in file.read().split(b"\0") if entry.startswith(start)]
+            entries = [entry for entry in file.read().split(b"\0") if entry.startswith(prefix)]
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return UNKNOWN
-    number = found[0].rpartition(b"-")[2] if found else b""
+    number = entries[0].rpartition(b"-")[2] if entries else b""
     return int(number) if number.isdigit() else UNKNOWN

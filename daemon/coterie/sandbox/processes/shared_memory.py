@@ -1,7 +1,7 @@
-"""Finds a job's shared memory: memfds, shared mappings, System V segments and files in /dev/shm.
+"""Accounts for a job's shared memory: memfds, shared mappings, System V segments and files in /dev/shm.
 
-Files and segments outlive their processes. Where the job has a /dev/shm and segments of its own, behind namespaces,
-all of them count, and end with the job. Elsewhere those do that were noticed to be the job's.
+Files and segments outlive their processes. If namespaces give the job a private /dev/shm and private segments, all of
+them are counted, and they are freed with the job. Otherwise, only those that polling attributes to the job are counted.
 """
 
 import fcntl
@@ -22,81 +22,87 @@ from coterie.sandbox.processes.walls import shared_memory_options
 
 FOLDER = "/dev/shm"
 _SEGMENTS = "/proc/sysvipc/shm"
-_CREATOR, _ATTACHED, _RSS = 4, 6, 14  # columns: a pid, how many processes use the segment, its bytes in memory
+_CREATOR, _ATTACHED, _RSS = 4, 6, 14  # columns: creator PID, attach count, resident bytes
 
 
 _BLOCK_BYTES = 512
 
 
 def keep_apart(memory: int) -> None:
-    """Gives a job of root an empty /dev/shm and segments of its own, if the kernel allows it. `memory` is its limit.
+    """Give a job that runs as root a private /dev/shm and IPC namespace, if permitted. `memory` is its memory limit.
 
-    Other users would need a user namespace for it, in which files of root seem to be nobody's; ssh rejects those.
+    Other users would need a user namespace, in which root's files appear to belong to `nobody`, and ssh rejects such
+    files.
     """
     if os.geteuid() != 0 or not os.path.ismount(FOLDER):
         return
     try:
         unshare(CLONE_NEWNS | CLONE_NEWIPC)
-        mount("", FOLDER, MS_PRIVATE)  # or the machine would get the new one too
+        mount("", FOLDER, MS_PRIVATE)  # otherwise the new mount would propagate to the host
         mount("tmpfs", FOLDER, MS_NOSUID | MS_NODEV, shared_memory_options(memory))
     except OSError:
-        return  # the job goes on with those of the machine
+        return  # the job uses the host's shared memory instead
 
 
 def places() -> tuple[int, str]:
-    """Tell one /dev/shm, and the segments that can be seen, from others."""
+    """Return the device of /dev/shm and the ID of the IPC namespace, which together identify the shared memory."""
     device = os.stat(FOLDER).st_dev if os.path.isdir(FOLDER) else 0
     try:
         return device, os.readlink("/proc/self/ns/ipc")
     except OSError:
-        return device, ""  # a kernel without namespaces for them
+        return device, ""  # the kernel has no IPC namespaces
 
 
 class SharedMemory:
-    """The shared memory of the job in which this process is. `of_machine` are the `places` outside its walls."""
+    """The current job's shared memory. `host_identity` is the result of `get_shm_identity` outside the sandbox."""
 
-    def __init__(self, of_machine: tuple[int, str]) -> None:
-        folder, segments = places()
-        self._is_own = folder != of_machine[0] and segments != of_machine[1]
+    def __init__(self, host_identity: tuple[int, str]) -> None:
+        shm_device, ipc_namespace = places()
+        self._is_own = shm_device != host_identity[0] and ipc_namespace != host_identity[1]
         file = os.memfd_create("coterie", os.MFD_CLOEXEC)
-        self._nameless = os.fstat(file).st_dev  # the device of all that is not in /dev/shm
+        self._nameless = os.fstat(file).st_dev  # the device of all shared memory outside /dev/shm
         os.close(file)
-        self._devices = {self._nameless, folder}
+        self._devices = {self._nameless, shm_device}
         self._noticed = None if self._is_own else NoticedMemory()
 
     def notice(self, processes: list[int]) -> None:
-        """Finds out what is the job's; to be called now and then, and before its processes are ended."""
+        """Attribute new shared memory to the job. Call this periodically, and before killing its processes."""
         if self._noticed is not None:
             self._noticed.notice(processes)
 
     def kept(self, processes: list[int]) -> dict[tuple[int, int], int]:
-        """Bytes of files without a name that the processes have open, and of what was noticed, by device and inode."""
+        """Return the sizes of open unlinked files and of tracked shared memory, by device and inode."""
         devices = {self._nameless} if self._is_own else self._devices
-        noticed = {} if self._noticed is None else self._noticed.sizes(self._nameless)
-        return noticed | {
+        tracked = {} if self._noticed is None else self._noticed.sizes(self._nameless)
+        return tracked | {
             (status.st_dev, status.st_ino): status.st_blocks * _BLOCK_BYTES
             for status in open_files(processes)
             if status.st_nlink == 0 and status.st_dev in devices
         }
 
     def stored(self) -> int:
-        """Bytes of the job's own /dev/shm and segments, whoever uses them."""
+        """Return the bytes used by the job's private /dev/shm and System V segments."""
         if not self._is_own:
             return 0
         state = os.statvfs(FOLDER)
         return (state.f_blocks - state.f_bfree) * state.f_frsize + sum(segment_sizes().values())
 
-    def mapped(self, pid: int, kept: dict[tuple[int, int], int]) -> int:
-        """A process's share of what it has mapped, without what is `kept` or `stored`."""
-        total, counts = 0, False
+    def mapped(self, pid: int, counted_files: dict[tuple[int, int], int]) -> int:
+        """Return a process's proportional share of its shared mappings.
+
+        Skip what `measure_files` (passed as `counted_files`) and `measure_private` already count.
+        """
+        total, is_counted = 0, False
         try:
             with open(f"/proc/{pid}/smaps", "rb") as file:
                 for line in file:
-                    words = line.split(None, 5)
-                    if not words[0].endswith(b":"):  # a new mapping: addresses, rights, offset, device, inode, path
-                        counts = self._is_shared(words) and (_device(words[3]), int(words[4])) not in kept
-                    elif counts and words[0] == b"Pss:":
-                        total += int(words[1]) * 1024
+                    fields = line.split(None, 5)
+                    if not fields[0].endswith(b":"):  # a new mapping: address, perms, offset, device, inode, path
+                        is_counted = (
+                            self._is_shared(fields) and (_device(fields[3]), int(fields[4])) not in counted_files
+                        )
+                    elif is_counted and fields[0] == b"Pss:":
+                        total += int(fields[1]) * 1024
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             return total
         return total
@@ -107,21 +113,21 @@ class SharedMemory:
         return _device(mapping[3]) in self._devices
 
     def leave(self) -> None:
-        """Removes what the job leaves to the machine."""
+        """Remove the job's leftovers from the host's shared memory."""
         if self._noticed is not None:
             self._noticed.remove()
 
     def clear(self) -> None:
-        """Removes what is `stored`, or was noticed and is in no use; never what others have in the machine's."""
+        """Remove the job's private shared memory, or its unused shared memory on the host. Leave everything else."""
         if self._noticed is not None:
             self._noticed.remove()
             return
-        for folder, _, names in os.walk(FOLDER):
+        for directory, _, names in os.walk(FOLDER):
             for name in names:
                 try:
-                    os.unlink(os.path.join(folder, name))
+                    os.unlink(os.path.join(directory, name))
                 except OSError:
-                    continue  # it is gone, or another user's
+                    continue  # already removed, or owned by another user
         for id_ in segment_sizes():
             remove_segment(id_)
 
@@ -132,44 +138,45 @@ def _device(text: bytes) -> int:
 
 
 def segment_sizes() -> dict[int, int]:
-    """Bytes in memory of all System V segments that can be seen, by their ids."""
+    """Return the resident bytes of all visible System V segments, by ID."""
     return {id_: row[_RSS] for id_, row in _segments().items()}
 
 
 class NoticedMemory:
-    """The files and System V segments of one job, where it has no /dev/shm of its own.
+    """A tracker for the files and System V segments of a job that shares the host's /dev/shm.
 
-    Nothing tells later who made a file there. So at each look, what is new counts as the job's if one of its processes
-    may write to it then. What a process made and left between two looks goes unnoticed, and so do folders.
+    The kernel does not record which process created a file. So each poll attributes a new file to the job if one of its
+    processes can write to it at that moment. Directories, and files that are created and closed between two polls, are
+    missed.
     """
 
     def __init__(self) -> None:
         self._names = _names()
         self._ids = set(_segments())
         self._files: dict[str, tuple[int, int]] = {}
-        """Device and inode by path: the name may be another file's later."""
+        """The device and inode of each path, because a path can later refer to a different file."""
         self._made: set[int] = set()
 
     def notice(self, processes: list[int]) -> None:
-        """Looks at what is new, with the `processes` that the job has."""
+        """Attribute the files and segments created since the last poll to the job if they belong to `processes`."""
         names, segments = _names(), _segments()
-        if new := names - self._names:
-            held = {path for pid in processes for path in writable_paths(pid)}
-            self._files |= {path: _identity(path) for path in held & {f"{FOLDER}/{name}" for name in new}}
+        if new_names := names - self._names:
+            writable = {path for pid in processes for path in writable_paths(pid)}
+            self._files |= {path: _identity(path) for path in writable & {f"{FOLDER}/{name}" for name in new_names}}
         self._made |= {id_ for id_ in segments.keys() - self._ids if segments[id_][_CREATOR] in processes}
         self._names, self._ids = names, set(segments)
 
-    def sizes(self, nameless: int) -> dict[tuple[int, int], int]:
-        """Bytes in memory, by device and inode; `nameless` is the device of segments."""
+    def sizes(self, anonymous_device: int) -> dict[tuple[int, int], int]:
+        """Return the resident bytes by device and inode. `anonymous_device` is the device of System V segments."""
         segments = segment_sizes() if self._made else {}
-        sizes = {(nameless, id_): size for id_, size in segments.items() if id_ in self._made}
+        sizes = {(anonymous_device, id_): size for id_, size in segments.items() if id_ in self._made}
         for path, identity in self._files.items():
             if identity == _identity(path):
                 sizes[identity] = os.stat(path).st_blocks * _BLOCK_BYTES
         return sizes
 
     def remove(self) -> None:
-        """Removes what no process uses, of whatever user."""
+        """Remove the tracked files and segments that no process of any user is using."""
         for path, identity in self._files.items():
             _remove_unused(path, identity)
         for id_, row in _segments().items():
@@ -182,12 +189,12 @@ def _names() -> set[str]:
 
 
 def _segments() -> dict[int, list[int]]:
-    """The columns of what the kernel tells of them, by their ids."""
+    """Return the rows of /proc/sysvipc/shm by segment ID."""
     try:
         with open(_SEGMENTS, "rb") as file:
             rows = [list(map(int, line.split())) for line in file.readlines()[1:]]
     except FileNotFoundError:
-        return {}  # a kernel without them
+        return {}  # the kernel has no System V IPC
     return {row[1]: row for row in rows}
 
 
@@ -203,9 +210,9 @@ def _remove_unused(path: str, identity: tuple[int, int]) -> None:
     try:
         file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
-        return  # it is gone, or another user's
+        return  # already removed, or owned by another user
     try:
-        # The kernel grants this lease only for a file that nobody else has open or mapped: fcntl(2).
+        # The kernel only grants a write lease if no other process has the file open or mapped. See fcntl(2).
         fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         if identity == _identity(path):
             os.unlink(path)

@@ -1,27 +1,31 @@
-"""The process between an engine and everything that it starts: while it lives, no descendant can escape it.
+"""The supervisor process, which starts commands for an engine and ensures that no descendant escapes.
 
-Its engine is this program's, for workflows of its own, or the runner of one job; descriptor 3 is a SOCK_SEQPACKET
-socket to it. It is a child subreaper (prctl(2)), so a process that double-forks or calls setsid becomes its child and
-not init's. When the socket closes, for whatever reason and also by SIGKILL of the engine, it kills all its descendants
-and ends.
+The "engine" is either the workflow engine or the runner of one job. Descriptor 3 is a SOCK_SEQPACKET socket connected
+to it. The supervisor is a child subreaper (prctl(2)), so a process that double-forks or calls setsid is reparented to
+it and not to init. When the socket closes for any reason, including SIGKILL of the engine, the supervisor kills all its
+descendants and exits.
 
-Requests and answers are marshalled tuples (both ends run on one interpreter); commands are known by the numbers that
-the engine gives them. Requests:
-  ("spawn", id, parts, argv, env, cwd)  with a descriptor for each letter of `parts`: i, o, e, c become 0, 1, 2, 3 of
-                                        the child and m becomes both 1 and 2; what is missing is /dev/null
-  ("spec", parts)                       the same, where the rest would not fit: it is in the file of the last descriptor
-  ("signal", id, number)                to the process group of a command
-  ("kill", id)                          everything that a command has started and that still lives; ALL: of all
-  ("open", id, port, at)                gives the job, in a network of its own, this port of the machine's 127.0.0.1 as
-                                        its port `at`
-Answers: ("failed", id, text), ("exited", id, status, left), ("killed", id, count), ("opened", id); and ("limited", ALL,
-text) when the job is beyond a limit, which is followed by the end of all commands and by ("killed", ALL, count).
-`status` is as of waitpid(2); `left` tells that the command left processes behind, which is when the engine has to ask
-for a kill.
-The standard library is all it may import: it runs with -I -S, and every module costs its start a millisecond.
+Messages are marshaled tuples, which is safe because both ends use the same interpreter. The engine assigns the command
+IDs. Requests:
+
+- ("spawn", id, roles, argv, env, cwd): start a command. One descriptor is attached per letter of `roles`: i, o, e and c
+  become the child's descriptors 0, 1, 2 and 3, and m becomes both 1 and 2. Missing standard streams are /dev/null.
+- ("spec", roles): like "spawn", for a request that is too large. The other fields are in the last descriptor's file.
+- ("signal", id, number): signal a command's process group.
+- ("kill", id): kill all of a command's processes, or those of every command if `id` is ALL.
+- ("open", id, port, job_port): forward `job_port` in the job's private network to `port` on the host's 127.0.0.1.
+
+Replies:
+
+- ("failed", id, text), ("killed", id, count) and ("opened", id).
+- ("exited", id, status, has_leftovers): `status` is from waitpid(2). If `has_leftovers` is true, the command left
+  processes running, and the engine must request a kill.
+- ("limited", ALL, text): the job exceeded a limit. All commands then exit, followed by ("killed", ALL, count).
+
+This module may only import the standard library: it runs with -I -S, and each import adds a millisecond to startup.
 """
 
-# Without the enums of `signal` and `socket`, which take as long to import as the interpreter takes to start.
+# Avoid the enums in `signal` and `socket`, which take as long to import as the interpreter takes to start.
 import _signal as signal
 import _socket as socket
 import array
@@ -53,61 +57,62 @@ from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, adopt_orphans
 MESSAGE_BYTES_MAX = 64 * 1024
 DESCRIPTORS_MAX = 5
 ENGINE = 3
-CHANNEL = 3  # its number in the child
+CHANNEL = 3  # the channel's descriptor number in the child
 ALL = -1
 KILL_S_MAX = 2.0
 KILL_POLL_MS = 5
-_NUMBERS = {0: "i", 1: "om", 2: "em", CHANNEL: "c"}  # which part plays each descriptor
-TEXT_BYTES_MAX = 128 * 1024  # of one argument or variable: MAX_ARG_STRLEN of execve(2)
+_NUMBERS = {0: "i", 1: "om", 2: "em", CHANNEL: "c"}  # the roles that can supply each descriptor
+TEXT_BYTES_MAX = 128 * 1024  # per argument or variable: MAX_ARG_STRLEN in execve(2)
 _IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE)
-# Whatever the engine was started with: a shell's background job, say, ignores SIGINT and SIGQUIT.
+# Reset every signal disposition that the engine inherited. For example, a shell's background jobs ignore SIGINT and
+# SIGQUIT.
 _RESET = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 
 
 def main() -> None:
-    """Serves one engine until it hangs up."""
+    """Serve one engine until it disconnects."""
     os.set_inheritable(ENGINE, False)
-    os.closerange(ENGINE + 1, DESCRIPTOR_MAX)  # what a careless host left open
+    os.closerange(ENGINE + 1, DESCRIPTOR_MAX)  # descriptors leaked by the host program
     take_charge()
     Supervisor(socket.socket(fileno=ENGINE)).serve()
 
 
 def take_charge() -> None:
-    """Makes this process the one to which its orphaned descendants fall, and which no stray signal ends."""
+    """Make this process a child subreaper that ignores termination signals and writes no core dumps."""
     adopt_orphans()
     for number in _IGNORED:
         signal.signal(number, signal.SIG_IGN)
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
-    gc.disable()  # nothing here goes in circles
+    gc.disable()  # this code creates no reference cycles
 
 
 class Supervisor:
-    """The children of one engine: the commands, by number and by pid, and strays, whose parents died before them."""
+    """The supervisor of one engine's commands and of the orphans that they leave behind."""
 
     def __init__(
-        self, engine: socket.socket, limits: LimitKeeper | None = None, gateway: NetworkGateway | None = None
+        self, engine: socket.socket, limits: LimitKeeper | None = None, private_network: NetworkGateway | None = None
     ) -> None:
         self._engine = engine
         self._limits = limits
-        self._gateway = gateway
+        self._gateway = private_network
         self._look_at = math.inf
-        self._pids: dict[int, int] = {}  # of commands that run, and of those that ended and left something
-        self._leaders: dict[int, int] = {}  # the other way round, of commands that run
-        self._strays: dict[int, int] = {}  # pid of a child of ours -> the command that it comes from
+        self._pids: dict[int, int] = {}  # command ID -> PID, while it runs or has leftovers
+        self._leaders: dict[int, int] = {}  # PID -> command ID, for running commands
+        self._strays: dict[int, int] = {}  # PID of an adopted child -> ID of the command that started it
         self._killing: dict[int, tuple[float, set[int]]] = {}
         self._children = children_file()
 
     def serve(self) -> None:
-        """Answers requests and reaps children until the engine's end closes; then kills what is left."""
-        deaths = open_deaths()
+        """Handle requests and reap children until the engine disconnects, then kill all remaining processes."""
+        sigchld_fd = open_deaths()
         poll = select.poll()
         poll.register(ENGINE, select.POLLIN)
-        poll.register(deaths, select.POLLIN)
+        poll.register(sigchld_fd, select.POLLIN)
         try:
             while True:
                 ready = [descriptor for descriptor, _ in poll.poll(self._wait_ms())]
-                if deaths in ready:
-                    os.read(deaths, READ_BYTES)
+                if sigchld_fd in ready:
+                    os.read(sigchld_fd, READ_BYTES)
                     self._reap()
                 if ENGINE in ready and not self._serve_request():
                     return
@@ -117,7 +122,7 @@ class Supervisor:
                 if self._killing:
                     self._kill_round()
         except (BrokenPipeError, ConnectionResetError):
-            return  # the engine is gone; so are we
+            return  # the engine has exited
         finally:
             self._kill_everything()
 
@@ -132,43 +137,45 @@ class Supervisor:
         return max(0.0, self._look_at - time.monotonic()) * 1000
 
     def _enforce(self, reason: str) -> None:
-        """Ends everything, if there is a reason."""
+        """Start killing all processes if `reason` describes an exceeded limit."""
         if reason and ALL not in self._killing:
             self._answer(("limited", ALL, reason))
             self._killing[ALL] = time.monotonic() + KILL_S_MAX, set()
 
     def _serve_request(self) -> bool:
-        room = socket.CMSG_SPACE(DESCRIPTORS_MAX * array.array("i").itemsize)
-        data, ancillary, _, _ = self._engine.recvmsg(MESSAGE_BYTES_MAX, room, socket.MSG_CMSG_CLOEXEC)
+        ancillary_size = socket.CMSG_SPACE(DESCRIPTORS_MAX * array.array("i").itemsize)
+        data, ancillary, _, _ = self._engine.recvmsg(MESSAGE_BYTES_MAX, ancillary_size, socket.MSG_CMSG_CLOEXEC)
         if not data:
             return False
         request = marshal.loads(data)
         descriptors = array.array("i", ancillary[0][2] if ancillary else b"")
         try:
             match request:
-                case ("spawn", id_, parts, argv, env, cwd):
-                    self._spawn(id_, dict(zip(parts, descriptors, strict=True)), argv, env, cwd)
-                case ("spec", parts):
+                case ("spawn", id_, roles, argv, env, cwd):
+                    self._spawn(id_, dict(zip(roles, descriptors, strict=True)), argv, env, cwd)
+                case ("spec", roles):
                     with open(descriptors.pop(), "rb") as file:
                         file.seek(0)
                         id_, argv, env, cwd = marshal.load(file)
-                    self._spawn(id_, dict(zip(parts, descriptors, strict=True)), argv, env, cwd)
+                    self._spawn(id_, dict(zip(roles, descriptors, strict=True)), argv, env, cwd)
                 case ("signal", id_, number):
                     self._signal(id_, number)
                 case ("kill", id_):
                     self._killing[id_] = time.monotonic() + KILL_S_MAX, set()
-                case ("open", id_, port, at):
-                    self._open_port(id_, port, at)
+                case ("open", id_, port, job_port):
+                    self._open_port(id_, port, job_port)
                 case _:
-                    raise ValueError(f"no such request: {request!r}")
+                    raise ValueError(f"unknown request: {request!r}")
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
         return True
 
-    def _spawn(self, id_: int, given: dict[str, int], argv: list[str], env: dict[str, str], cwd: str) -> None:
+    def _spawn(self, id_: int, descriptors: dict[str, int], argv: list[str], env: dict[str, str], cwd: str) -> None:
         actions = [
-            _action(number, parts, given) for number, parts in _NUMBERS.items() if number != CHANNEL or "c" in given
+            _action(number, roles, descriptors)
+            for number, roles in _NUMBERS.items()
+            if number != CHANNEL or "c" in descriptors
         ]
         try:
             os.chdir(cwd)
@@ -179,63 +186,63 @@ class Supervisor:
             return
         try:
             pid = os.posix_spawn(argv[0], argv, env, file_actions=actions, setsid=True, setsigmask=[], setsigdef=_RESET)
-        except (OSError, ValueError) as error:  # ValueError: a NUL in a text, a `=` in the name of a variable
+        except (OSError, ValueError) as error:  # ValueError: a NUL in a string, or `=` in a variable name
             too_long = isinstance(error, OSError) and error.errno == errno.E2BIG
             self._answer(("failed", id_, _what_is_too_long(argv, env) if too_long else str(error)))
         else:
             self._pids[id_] = pid
             self._leaders[pid] = id_
         finally:
-            os.chdir("/")  # the workspace must not be held
+            os.chdir("/")  # do not hold a reference to the workspace
 
     def _signal(self, id_: int, number: int) -> None:
         if (pid := self._pids.get(id_)) is not None:
             send(-pid, number)
 
-    def _open_port(self, id_: int, port: int, at: int) -> None:
+    def _open_port(self, id_: int, port: int, job_port: int) -> None:
         try:
-            if self._gateway is not None:  # otherwise the job has all of them
-                self._gateway.open_port(port, at)
+            if self._gateway is not None:  # otherwise the job shares the host's ports
+                self._gateway.open_port(port, job_port)
         except OSError as error:
             self._answer(("failed", id_, str(error)))
         else:
             self._answer(("opened", id_))
 
     def _reap(self) -> None:
-        """Collects the dead, and tells of the commands among them."""
-        ended: list[tuple[int, int, int]] = []
+        """Reap dead children and report the commands that have exited."""
+        exited: list[tuple[int, int, int]] = []
         try:
             while (dead := os.waitpid(-1, os.WNOHANG))[0] != 0:
                 pid, status = dead
                 self._strays.pop(pid, None)
                 if pid in self._leaders:
-                    ended.append((self._leaders.pop(pid), pid, status))
+                    exited.append((self._leaders.pop(pid), pid, status))
         except ChildProcessError:
-            pass  # none is left
-        if not ended:
+            pass  # no children remain
+        if not exited:
             return
         self._find_strays()
-        for id_, pid, status in ended:
+        for id_, pid, status in exited:
             if self._limits is not None and status != 0:
                 self._enforce(self._limits.reason_for(status))
-            left = group_lives(pid) or id_ in self._strays.values()
-            self._answer(("exited", id_, status, left))
-            if not left:
+            has_leftovers = group_lives(pid) or id_ in self._strays.values()
+            self._answer(("exited", id_, status, has_leftovers))
+            if not has_leftovers:
                 self._forget(id_)
 
     def _forget(self, id_: int) -> None:
-        """A command is over. After the last one goes what cannot be told to belong to any."""
+        """Stop tracking a command. After the last command, kill the orphans that could not be attributed to any."""
         if self._pids.pop(id_, None) is not None and not self._pids and UNKNOWN in self._strays.values():
             self._killing[UNKNOWN] = time.monotonic() + KILL_S_MAX, set()
 
     def _find_strays(self) -> None:
-        """Finds out which command each new child of ours comes from that we did not start."""
+        """Attribute each newly adopted child to a command."""
         for pid in children_of_ours(self._children):
             if pid not in self._leaders and pid not in self._strays:
                 self._strays[pid] = self._origin(pid)
 
     def _origin(self, pid: int) -> int:
-        """Finds the command that a process comes from: by its session, its environment, or as the only one."""
+        """Return the command that started a process, based on its session or environment, or the only command."""
         state = state_of(pid)
         session = 0 if state is None else state[1]
         for id_, leader in self._pids.items():
@@ -246,29 +253,29 @@ class Supervisor:
         return next(iter(self._pids)) if len(self._pids) == 1 else UNKNOWN
 
     def _kill_round(self) -> None:
-        """Kills once; what this round lets slip by forking is found by the next.
+        """Run one round of killing. Processes that fork during this round are caught by the next one.
 
-        Bounded: what another user owns (a setuid program), or what hangs in the kernel, cannot be killed.
+        The rounds have a timeout, because setuid programs and processes stuck in the kernel cannot be killed.
         """
         members = self._members()
-        for id_, (end, victims) in list(self._killing.items()):
-            found = members.get(id_, set())
-            if self._limits is not None and found - victims:
+        for id_, (deadline, victims) in list(self._killing.items()):
+            pids = members.get(id_, set())
+            if self._limits is not None and pids - victims:
                 self._limits.before_kill(list(members[ALL]))
-            if not found or time.monotonic() > end:
+            if not pids or time.monotonic() > deadline:
                 del self._killing[id_]
                 self._forget(id_)
                 if self._limits is not None and id_ == ALL:
                     self._limits.after_kill()
                 self._answer(("killed", id_, len(victims)))
                 continue
-            for pid in found:
-                # A process stopped cannot fork; what was found twice has been stopped with all its kind.
+            for pid in pids:
+                # Stop each process first so that it cannot fork, and kill it in the next round.
                 send(pid, signal.SIGKILL if pid in victims else signal.SIGSTOP)
-            victims |= found
+            victims |= pids
 
     def _members(self) -> dict[int, set[int]]:
-        """The living processes of each command, and under ALL those of all."""
+        """Return the live processes of each command. The key ALL has the processes of all commands."""
         self._find_strays()
         if not self._strays and not self._leaders:
             return {}
@@ -291,7 +298,7 @@ class Supervisor:
             self._reap()
             self._kill_round()
             if self._killing:
-                time.sleep(KILL_POLL_MS / 1000)  # the kernel is at it; a parent's death hands us its children
+                time.sleep(KILL_POLL_MS / 1000)  # let the kernel finish, and reparent the children
         if self._limits is not None:
             self._limits.end()
 
@@ -299,24 +306,29 @@ class Supervisor:
         try:
             self._engine.send(marshal.dumps(message))
         except (BrokenPipeError, ConnectionResetError):
-            return  # serve() sees the hang-up
+            return  # serve() detects the disconnect
 
 
 def _what_is_too_long(argv: list[str], env: dict[str, str]) -> str:
-    """Names what keeps a program from starting: the system only says that something is too long."""
+    """Return a message that names the longest argument or variable, which E2BIG does not identify."""
     sizes = {f"the variable {name}": len(name) + len(os.fsencode(value)) + 2 for name, value in env.items()}
     sizes |= {f"argument {number}": len(os.fsencode(text)) + 1 for number, text in enumerate(argv) if number}
     longest = max(sizes, key=sizes.__getitem__)
-    way_out = "write it to a file, and pass the file's name"
+    hint = "write it to a file and pass the file name instead"
     if sizes[longest] > TEXT_BYTES_MAX:
-        return f"{longest} has {sizes[longest]} bytes, and a program can be given {TEXT_BYTES_MAX} at most: {way_out}"
-    whole = f"the variables and arguments have {sum(sizes.values())} bytes, more than a program can be given"
-    return f"{whole}; the longest is {longest} with {sizes[longest]}: {way_out}"
+        return f"{longest} is {sizes[longest]} bytes long, which exceeds the limit of {TEXT_BYTES_MAX} bytes: {hint}"
+    summary = f"the variables and arguments total {sum(sizes.values())} bytes, which exceeds the system limit"
+    return f"{summary}; the longest is {longest} at {sizes[longest]} bytes: {hint}"
 
 
-def _action(number: int, parts: str, given: dict[str, int]) -> tuple[int, int, int] | tuple[int, int, str, int, int]:
-    """Prepares a descriptor. Given ones stand above 3, so none is overwritten before it is used."""
-    for part in parts:
-        if part in given:
-            return os.POSIX_SPAWN_DUP2, given[part], number
+def _action(
+    number: int, roles: str, descriptors: dict[str, int]
+) -> tuple[int, int, int] | tuple[int, int, str, int, int]:
+    """Return the posix_spawn file action for one of the child's descriptors.
+
+    The received descriptors are all above 3, so none is overwritten before it is used.
+    """
+    for role in roles:
+        if role in descriptors:
+            return os.POSIX_SPAWN_DUP2, descriptors[role], number
     return os.POSIX_SPAWN_OPEN, number, "/dev/null", os.O_RDWR, 0

@@ -1,7 +1,7 @@
-"""Knows the processes of jobs and engines again, by what is in their environment or command line.
+"""Identifies the processes of jobs and engines by their environment or command line.
 
-Where the process tree no longer tells, this finds what commands left behind: the second line of defence, for engines
-whose supervisor was killed too. A process that hides its environment from proc(5) and lost its supervisor is not found.
+This finds leftover processes when the process tree can no longer be used. It is the fallback for an engine whose
+supervisor was killed too. It cannot find a process that has lost its supervisor and hides its environment from proc(5).
 """
 
 import hashlib
@@ -18,9 +18,9 @@ from coterie.sandbox.processes.process_table import TRACKING_VARIABLE, state_of
 
 SUPERVISOR_VARIABLE: Final = "COTERIE_SUPERVISOR_ID"
 JOB_MARK: Final = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
-"""An argument of each foreman, by which daemons of every release know the processes of jobs.
+"""A command-line argument of every fork server. Daemons of all releases use it to recognize job processes.
 
-It is the program of the foremen of release 0.2.0, and never changes.
+The value is the fork server's bootstrap code in release 0.2.0, and must never change.
 """
 
 SUPERVISORS_S_MAX: Final = 8.0
@@ -29,33 +29,33 @@ _numbers: Final = count(1)
 
 
 def tracking_prefix(work_dir: Path | None) -> str:
-    """The first part of the tracking ids of all engines with that folder; without a folder one of its own."""
+    """Return the tracking ID prefix shared by all engines that use `work_dir`, or a random prefix if it is None."""
     name = os.fsencode(work_dir.resolve()) if work_dir is not None else os.urandom(16)
     return hashlib.sha256(name).hexdigest()[:16]
 
 
 def new_spawner_id(prefix: str) -> str:
-    """A name for a supervisor that no other has: it tells the engine's process, by pid and time of start."""
+    """Return a unique supervisor ID, which includes the engine's PID and start time."""
     return f"{prefix}-{os.getpid()}.{_start_of(os.getpid())}.{next(_numbers)}"
 
 
 def kill_tracked(spawner: str) -> int:
-    """Kills every process that a spawner started, until none is found; returns how many there were."""
+    """Kill all processes that a spawner started, and return their number."""
     killed: set[int] = set()
     for _ in range(_ROUNDS_MAX):
-        found = {pid for pid, value in _processes_with(TRACKING_VARIABLE, spawner) if _spawner_of(value) == spawner}
-        if not found:
+        pids = {pid for pid, value in _processes_with(TRACKING_VARIABLE, spawner) if _spawner_of(value) == spawner}
+        if not pids:
             break
-        for pid in found:
+        for pid in pids:
             _kill(pid)
-        killed |= found
+        killed |= pids
     return len(killed)
 
 
 async def kill_orphans(prefix: str) -> int:
-    """Ends what engines that died left behind; returns how many processes were killed.
+    """Kill the processes left behind by dead engines, and return their number.
 
-    Their supervisors get SUPERVISORS_S_MAX seconds to do it first. Engines that live are left alone.
+    Their supervisors get SUPERVISORS_S_MAX seconds to clean up first. Running engines are not affected.
     """
     with anyio.move_on_after(SUPERVISORS_S_MAX):
         for pid, value in list(_processes_with(SUPERVISOR_VARIABLE, prefix)):
@@ -64,8 +64,10 @@ async def kill_orphans(prefix: str) -> int:
     for pid, value in _processes_with(SUPERVISOR_VARIABLE, prefix):
         if not engine_lives(value):
             _kill(pid)
-    left = {_spawner_of(value) for _, value in _processes_with(TRACKING_VARIABLE, prefix) if not engine_lives(value)}
-    return sum(kill_tracked(spawner) for spawner in left)
+    dead_spawners = {
+        _spawner_of(value) for _, value in _processes_with(TRACKING_VARIABLE, prefix) if not engine_lives(value)
+    }
+    return sum(kill_tracked(spawner) for spawner in dead_spawners)
 
 
 async def _ended(pid: int) -> None:
@@ -80,18 +82,18 @@ async def _ended(pid: int) -> None:
 
 
 def _spawner_of(tracking_id: str) -> str:
-    """`prefix-pid.start.number-command`, without the command."""
+    """Remove the command part from `prefix-pid.start.number-command`."""
     return "-".join(tracking_id.split("-")[:2])
 
 
 def engine_lives(tracking_id: str) -> bool:
-    """Does the process still run that gave out this id?"""
+    """Return whether the process that issued `tracking_id` is still running."""
     process = tracking_id.split("-")[1].split(".") if "-" in tracking_id else []
     return len(process) == 3 and process[0].isdigit() and process[1] == _start_of(int(process[0]))
 
 
 def _start_of(pid: int) -> str:
-    """The start of a process, in ticks since boot; empty for none. proc(5)"""
+    """Return a process's start time in clock ticks since boot, or an empty string if it is dead. See proc(5)."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except (FileNotFoundError, ProcessLookupError, PermissionError):
@@ -108,37 +110,37 @@ def _kill(pid: int) -> None:
 
 def _processes_with(variable: str, prefix: str) -> Iterator[tuple[int, str]]:
     name = f"{variable}=".encode()
-    start = name + prefix.encode()
-    own = os.getpid()
+    entry_prefix = name + prefix.encode()
+    current_pid = os.getpid()
     for entry in os.listdir("/proc"):
-        if not entry.isdigit() or int(entry) == own:
+        if not entry.isdigit() or int(entry) == current_pid:
             continue
         try:
             with open(f"/proc/{entry}/environ", "rb") as file:
                 environment = file.read()
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
-        if start not in environment:
+        if entry_prefix not in environment:
             continue
         for line in environment.split(b"\0"):
-            if line.startswith(start):
+            if line.startswith(entry_prefix):
                 yield int(entry), line[len(name) :].decode("utf-8", "replace")
 
 
 Origin = Literal["job", "unknown", "elsewhere"]
 
 _FOREMAN: Final = JOB_MARK.encode()
-"""Supervisors are forks of it, and show the same command line."""
+"""Supervisors are forked from the fork server, so their command line contains the mark too."""
 _ANCESTORS_MAX: Final = 10_000
 _LOOKS_MAX: Final = 10
 
 
 def origin_of(pid: int) -> Origin:
-    """Tells whether a job's step started a process: `unknown` if /proc hides the processes of its user (hidepid).
+    """Return whether a job step started a process. The result is `unknown` if /proc hides it (hidepid).
 
-    A job may be kept from reading a socket's folder and still connect to the socket: Landlock cannot deny that.
-    What has ended counts as a job's: whom it left its work to cannot be told. 0 is a process in another container,
-    hence none of a job here.
+    This check is needed because Landlock cannot stop a job from connecting to a socket, even in a directory that the
+    job cannot read. A process that has exited is attributed to a job, because it may have passed its connection to any
+    other process. PID 0 means a process in another container, which cannot belong to a local job.
     """
     for _ in range(_LOOKS_MAX):
         origin = _look(pid)
@@ -148,9 +150,10 @@ def origin_of(pid: int) -> Origin:
 
 
 def _look(client: int) -> Origin | None:
-    """None where an ancestor has ended: by now, its child has another parent.
+    """Return the origin of `client`, or None if an ancestor cannot be read.
 
-    Or an ancestor denies to be traced, as supervisors do, and /proc hides it for that; then it does so at every look.
+    Either the ancestor has exited and its child has been reparented, so a retry can succeed, or it denies tracing, as
+    supervisors do, and /proc hides it on every attempt.
     """
     pid = client
     for _ in range(_ANCESTORS_MAX):
@@ -159,7 +162,7 @@ def _look(client: int) -> Origin | None:
         state = state_of(pid)
         if state is None:
             if _is_of_others(pid):
-                return "unknown" if pid == client else "elsewhere"  # supervisors have the user of their steps
+                return "unknown" if pid == client else "elsewhere"  # supervisors run as the same user as their steps
             return "job" if pid == client else None
         if _FOREMAN in _command_line(pid):
             return "job"
@@ -168,7 +171,7 @@ def _look(client: int) -> Origin | None:
 
 
 def _is_of_others(pid: int) -> bool:
-    """Tells whether a process lives that belongs to another user."""
+    """Return whether a process exists and belongs to another user."""
     try:
         os.kill(pid, 0)
     except PermissionError:

@@ -1,9 +1,10 @@
-"""The users that the job of an ordinary user can be: that user and, with subordinate ids, root and all others.
+"""User namespaces for the jobs of an unprivileged user. With subordinate IDs, a job can also act as other users.
 
-Steps are the user itself. Packages that make users of their own, as servers do, need more: so the first namespace also
-has the user's subordinate ids, and a second one stands ready in which the user is root and these are all others. `sudo`
-enters that by the file ROOT; none of it has rights outside of the job. See subuid(5) and user_namespaces(7). The
-standard library is all this may import, see supervisor.py.
+Steps run as the user. Packages that create their own users, such as servers, need more IDs. So the job's namespace also
+maps the user's subordinate IDs, and a nested namespace is prepared in which the user is root and the subordinate IDs
+are all other users. `sudo` enters it through ROOT_NAMESPACE_FILE. None of this grants privileges outside the job.
+
+See subuid(5) and user_namespaces(7). This module may only import the standard library; see supervisor.py.
 """
 
 import errno
@@ -14,19 +15,19 @@ from coterie.sandbox.processes.system_calls import attach_tree, clone_tree, unsh
 
 CLONE_NEWUSER = 0x10000000
 ROOT = "/dev/coterie-root"
-"""A file in the /dev of the job. `runner/inside/as_root.py` knows the name, too."""
+"""A file in the job's /dev. The runner's `as_root.py` uses the same path."""
 READ_ALL = 2
-"""CAP_DAC_READ_SEARCH of capabilities(7): the supervisor measures what other users of the job write."""
+"""The capability that lets the supervisor measure files written by the job's other users. See capabilities(7)."""
 Subordinate = tuple[int, ...]
-"""The first user id, the first group id, and how many there are of each; empty for none."""
+"""The first UID, the first GID, and the number of each. Empty if there are no subordinate IDs."""
 
 _FILES = ("/etc/subuid", "/etc/subgid")
 _COUNT_MIN = 1000
-"""System users have the ids below."""
+"""The minimum number of subordinate IDs. System users have IDs below this value."""
 
 
 def enter_namespaces(flags: int, subordinate: Subordinate) -> None:
-    """Leaves the namespaces that `flags` name for new ones, and that of users, where this user keeps its ids."""
+    """Enter a new user namespace, and the other namespaces in `flags`. The user's UID and GID stay the same."""
     user, group = os.geteuid(), os.getegid()
     if not subordinate:
         unshare(flags | CLONE_NEWUSER)
@@ -34,51 +35,54 @@ def enter_namespaces(flags: int, subordinate: Subordinate) -> None:
             _write(f"/proc/self/{file}", text)
         return
     first_user, first_group, count = subordinate
-    waits, tells = os.pipe()
-    if (helper := os.fork()) == 0:  # only who stays outside may add the subordinate ids
-        os.close(tells)
-        os.read(waits, 1)
+    wait_reader, wait_writer = os.pipe()
+    if (helper := os.fork()) == 0:  # only a process outside the namespace can map subordinate IDs
+        os.close(wait_writer)
+        os.read(wait_reader, 1)
         users = "newuidmap", _ranges(user, user, first_user, count)
         groups = "newgidmap", _ranges(group, group, first_group, count)
-        told = [(program, str(os.getppid()), *" ".join(ranges).split()) for program, ranges in (users, groups)]
-        os._exit(any(os.spawnvp(os.P_WAIT, each[0], each) for each in told))
-    os.close(waits)
+        commands = [(program, str(os.getppid()), *" ".join(ranges).split()) for program, ranges in (users, groups)]
+        os._exit(any(os.spawnvp(os.P_WAIT, command[0], command) for command in commands))
+    os.close(wait_reader)
     unshare(flags | CLONE_NEWUSER)
-    os.close(tells)
+    os.close(wait_writer)
     if os.waitpid(helper, 0)[1]:
-        raise OSError(errno.EPERM, "the subordinate ids of this user cannot be used", "newuidmap")
+        raise OSError(errno.EPERM, "cannot map this user's subordinate IDs", "newuidmap")
 
 
 def offer_root(subordinate: Subordinate) -> None:
-    """Makes the second namespace, and mounts it at ROOT, which is an empty file."""
+    """Create the nested namespace in which the user is root, and mount it on the empty file ROOT_NAMESPACE_FILE."""
     user, group = os.geteuid(), os.getegid()
-    waits, tells = os.pipe()
-    ready, begins = os.pipe()
+    wait_reader, wait_writer = os.pipe()
+    ready_reader, ready_writer = os.pipe()
     if (holder := os.fork()) == 0:
-        os.close(tells)
+        os.close(wait_writer)
         unshare(CLONE_NEWUSER)
-        os.write(begins, b".")
-        os.read(waits, 1)
+        os.write(ready_writer, b".")
+        os.read(wait_reader, 1)
         os._exit(0)
-    os.close(begins)
-    os.read(ready, 1)
-    for file, own in (("uid_map", user), ("gid_map", group)):
-        _write(f"/proc/{holder}/{file}", "\n".join(_ranges(own, 0, 1, subordinate[2])))
+    os.close(ready_writer)
+    os.read(ready_reader, 1)
+    for file, own_id in (("uid_map", user), ("gid_map", group)):
+        _write(f"/proc/{holder}/{file}", "\n".join(_ranges(own_id, 0, 1, subordinate[2])))
     attach_tree(tree := clone_tree(f"/proc/{holder}/ns/user"), ROOT)
-    for descriptor in (tree, ready, waits, tells):
+    for descriptor in (tree, ready_reader, wait_reader, wait_writer):
         os.close(descriptor)
     os.waitpid(holder, 0)
 
 
-def _ranges(own: int, name: int, first: int, count: int) -> list[str]:
-    """Lines for a map of ids: the `own` one is called `name`, and from `first` on come all others from 1 to `count`."""
-    below = min(own - 1, count)
-    lines = [(name, own, 1), (1, first, below), (own + 1, first + own, count - own)]
+def _ranges(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
+    """Return the lines of an ID map in which `own_id` appears as `mapped_id`.
+
+    The other IDs from 1 to `count` map to the range that starts at `first`.
+    """
+    lower_count = min(own_id - 1, count)
+    lines = [(mapped_id, own_id, 1), (1, first, lower_count), (own_id + 1, first + own_id, count - own_id)]
     return [" ".join(map(str, line)) for line in lines if line[2] > 0]
 
 
 def subordinate_ids() -> Subordinate:
-    """The ids that this machine has given to its user; none for root, which needs none."""
+    """Return the current user's subordinate IDs. Root needs none, so its result is empty."""
     user = os.geteuid()
     try:
         names = (pwd.getpwuid(user).pw_name, str(user)) if user else ()
@@ -90,21 +94,23 @@ def subordinate_ids() -> Subordinate:
 
 
 def _range(file: str, names: tuple[str, ...]) -> tuple[int, int]:
-    """The largest range that a file gives to one of the names: its first id, and how many."""
+    """Return the first ID and the size of the largest range that `file` assigns to any of `names`."""
     with open(file, errors="surrogateescape") as lines:
-        found = [line.split(":") for line in lines if line.startswith(tuple(f"{name}:" for name in names))]
-    return max(((int(first), int(count)) for _, first, count in found), key=lambda each: each[1], default=(0, 0))
+        entries = [line.split(":") for line in lines if line.startswith(tuple(f"{name}:" for name in names))]
+    return max(
+        ((int(first), int(count)) for _, first, count in entries), key=lambda id_range: id_range[1], default=(0, 0)
+    )
 
 
-def take_back(folder: str) -> None:
-    """Makes this user the owner of all that others left in a folder. Call it in a process that does nothing else."""
+def take_back(directory: str) -> None:
+    """Make this user the owner of everything in `directory`. Call this in a dedicated process."""
     enter_namespaces(0, subordinate_ids())
-    user, group, pending = os.geteuid(), os.getegid(), [folder]
+    user, group, pending = os.geteuid(), os.getegid(), [directory]
     while pending:
         try:
             entries = list(os.scandir(pending.pop()))
         except OSError:
-            continue  # too deep, or not of this job
+            continue  # the path is too long, or does not belong to this job
         for entry in entries:
             os.chown(entry.path, user, group, follow_symlinks=False)
             if entry.is_dir(follow_symlinks=False):

@@ -1,10 +1,11 @@
-"""Namespaces of its own for a supervisor and so for its whole job: what bubblewrap builds, at a tenth of its cost.
+"""The namespace sandbox of a supervisor and its job. It is equivalent to bubblewrap's, at a tenth of the cost.
 
-The supervisor is forked ready to work and walls itself in, which takes about two milliseconds; bubblewrap would have to
-start an interpreter inside. The root is read-only, with empty folders in the place of what is hidden, and only the
-folders of the job can be written, at the same paths as outside; over some others it has layers of its own, and a root
-of its own where these are the machine's. /tmp, /dev, /proc, processes, IPC and the host's name are private. When the
-supervisor ends, or the process that it leaves outside, the kernel kills everything within.
+The forked supervisor sandboxes itself in about two milliseconds, whereas bubblewrap would have to start a new
+interpreter. The root is read-only, and hidden directories are covered by empty ones. Only the job's directories are
+writable, at the same paths as on the host. Some other directories get private overlay mounts, and if these include
+system directories, the job also gets a private root. /tmp, /dev, /proc, PIDs, IPC and the hostname are private.
+
+When the supervisor or its parent outside the sandbox exits, the kernel kills every process inside.
 """
 
 import _signal as signal  # see supervisor.py
@@ -45,100 +46,115 @@ _LINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "f
 _PROC_OF_THE_HOST = ("sys", "sysrq-trigger", "irq", "bus")
 _NAME_SERVERS = "/etc/resolv.conf"
 _OF_SERVICES = "/run"
-"""The folder where servers keep their sockets; they can be installed where the job has a layer over the machine."""
+"""The directory for servers' sockets. It stays writable if the job has system overlays and so can install servers."""
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 
 
 def shared_memory_options(memory: int) -> str:
-    """The options of a /dev/shm for a job that may use so many bytes; 0 is no limit.
+    """Return the /dev/shm mount options for a job with a limit of `memory` bytes, where 0 means unlimited.
 
-    It must not fill them: the kernel would then kill one process after the other, the supervisor too, and free nothing.
+    /dev/shm must be smaller than the limit. Otherwise the OOM killer would kill every process, including the
+    supervisor, without freeing anything.
     """
     return f"mode=1777,size={max(memory - _SHARED_MEMORY_SPARE, memory // 2)}" if memory else "mode=1777"
 
 
 def wall_in(
-    folder: str,
+    job_dir: str,
     tmp: str,
     shown: list[str],
     hidden: list[str],
     network: bool,
     memory: int = 0,
-    gateway: NetworkGateway | None = None,
+    private_network: NetworkGateway | None = None,
     layered: tuple[str, ...] = (),
     owned: str = "",
     subordinate: Subordinate = (),
 ) -> None:
-    """Goes on within the walls, as their first process. Raises OSError where the kernel denies it.
+    """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
-    `folder` alone can be written; `tmp`, below it, is /tmp too. `shown` can be read although it lies below what is
-    `hidden`; what is hidden below a shown folder stays hidden. Paths are absolute and without links.
-    `memory` is the job's limit. With a `gateway` the network is the job's own, else the machine's. Folders that are
-    `layered` can be written too, and stay as they are for all others; for `owned` see `make_layer`. With `subordinate`
-    ids a job of an ordinary user can have other users.
+    Only `job_dir` is writable, and its subdirectory `tmp` is also mounted on /tmp. `shown` paths are readable even
+    inside `hidden` ones, and a hidden directory inside a shown one stays hidden. Paths must be absolute and free of
+    symlinks.
+
+    `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
+    are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
+    unprivileged user's job have other users.
     """
     is_root = os.geteuid() == 0
-    flags = CLONE_NEWNS | CLONE_NEWUTS | CLONE_NEWIPC | CLONE_NEWPID | (CLONE_NEWNET if gateway or not network else 0)
+    flags = (
+        CLONE_NEWNS
+        | CLONE_NEWUTS
+        | CLONE_NEWIPC
+        | CLONE_NEWPID
+        | (CLONE_NEWNET if private_network or not network else 0)
+    )
     if is_root:
         unshare(flags)
     else:
         enter_namespaces(flags, subordinate)
     mount("", "/", MS_REC | MS_PRIVATE)
-    if gateway or not network:
+    if private_network or not network:
         _raise_loopback()
-    if gateway:
-        gateway.connect()
-    has = {"has_gateway": gateway is not None, "has_users": bool(subordinate)}
-    _build(folder, tmp, shown, hidden, (layered, owned), shared_memory_options(memory), **has)
+    if private_network:
+        private_network.connect()
+    features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
+    _build(job_dir, tmp, shown, hidden, (layered, owned), shared_memory_options(memory), **features)
     _enter(is_root, subordinate)
 
 
 def _build(
-    folder: str,
+    job_dir: str,
     tmp: str,
     shown: list[str],
     hidden: list[str],
-    changing: tuple[tuple[str, ...], str],
+    overlay_config: tuple[tuple[str, ...], str],
     shared_memory: str,
     has_gateway: bool,
     has_users: bool,
 ) -> None:
-    layered, owned = changing
-    layers = {path: make_layer(path, f"{folder}/layers/{number}", owned) for number, path in enumerate(layered)}
-    of_machine = [path for path in layered if path not in shown]
-    mounted = mounted_below(of_machine) if of_machine else {}
+    overlay_dirs, skeleton_dir = overlay_config
+    overlays = {
+        path: make_layer(path, f"{job_dir}/layers/{number}", skeleton_dir) for number, path in enumerate(overlay_dirs)
+    }
+    system_overlays = [path for path in overlay_dirs if path not in shown]
+    submounts = mounted_below(system_overlays) if system_overlays else {}
     devices = [f"/dev/{name}" for name in DEVICES if os.path.exists(f"/dev/{name}")]
-    places = {path: os.path.isdir(path) for path in sorted({folder, *shown, *devices}) if os.path.exists(path)}
-    trees = {path: layers[path] if path in layers else clone_tree(path) for path in places}
+    mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
+    trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
     private = [(path, clone_tree(tmp)) for path in PRIVATE if os.path.isdir(path)]
-    for path in (trees.keys() & set(shown)) - layers.keys():
+    for path in (trees.keys() & set(shown)) - overlays.keys():
         make_read_only(trees[path])
     make_read_only("/")
-    for path in of_machine:
-        attach_layer(layers[path], path, mounted)
+    for path in system_overlays:
+        attach_layer(overlays[path], path, submounts)
     for path, tree in private:
         attach_tree(tree, path)
         os.close(tree)
     covers = [path for path in sorted({*hidden, "/dev"}) if _cover(path, _EMPTY)]
-    for path, is_folder in places.items():
-        _make_place(path, is_folder)
+    for path, is_dir in mount_points.items():
+        _make_place(path, is_dir)
         attach_tree(trees[path], path)
         os.close(trees[path])
-        covers += [each for each in sorted(hidden) if each.startswith(f"{path}/") and _cover(each, _EMPTY)]
+        covers += [
+            hidden_path
+            for hidden_path in sorted(hidden)
+            if hidden_path.startswith(f"{path}/") and _cover(hidden_path, _EMPTY)
+        ]
     _furnish_dev(shared_memory)
     if has_users:
         _make_place(ROOT, is_folder=False)
     if has_gateway and os.path.exists(_NAME_SERVERS):
         _replace_name_servers()
     for path in covers:
-        if path != _OF_SERVICES or not of_machine:
+        if path != _OF_SERVICES or not system_overlays:
             make_read_only(path, below=False)
-    if of_machine:
-        enter_own_root(f"{folder}/layers/root")
+    if system_overlays:
+        enter_own_root(f"{job_dir}/layers/root")
 
 
 def _cover(path: str, options: str) -> bool:
-    """Mounts an empty folder over one; False where there is none."""
+    """Mount an empty tmpfs on a directory. Return False if the directory does not exist."""
     if not os.path.isdir(path):
         return False
     mount("tmpfs", path, MS_NOSUID | MS_NODEV, options)
@@ -146,7 +162,7 @@ def _cover(path: str, options: str) -> bool:
 
 
 def _make_place(path: str, is_folder: bool) -> None:
-    """Something to mount on, where a cover has none."""
+    """Create a directory or an empty file to mount on, unless the path exists."""
     if os.path.exists(path):
         return
     os.makedirs(path if is_folder else os.path.dirname(path), exist_ok=True)
@@ -164,20 +180,22 @@ def _furnish_dev(shared_memory: str) -> None:
 
 
 def _replace_name_servers() -> None:
-    """Replaces the file by way of one in the new /dev, since there is no other place to make one."""
+    """Bind-mount the job's resolv.conf, using a temporary file in the new /dev, the only suitable writable
+    directory.
+    """
     with open(_NAME_SERVERS, errors="surrogateescape") as file:
         text = name_servers(file.read())
-    with open(passing := "/dev/resolv.conf", "w", errors="surrogateescape") as file:
+    with open(temporary_path := "/dev/resolv.conf", "w", errors="surrogateescape") as file:
         file.write(text)
-    tree = clone_tree(passing)
+    tree = clone_tree(temporary_path)
     make_read_only(tree)
     attach_tree(tree, os.path.realpath(_NAME_SERVERS))
     os.close(tree)
-    os.unlink(passing)
+    os.unlink(temporary_path)
 
 
 def _enter(is_root: bool, subordinate: Subordinate) -> None:
-    """Forks the first process of the new process namespace; this one waits outside for its end."""
+    """Fork PID 1 of the new PID namespace and return in it. The parent waits outside, then exits."""
     inner = os.fork()
     if inner:
         os.closerange(0, DESCRIPTOR_MAX)
@@ -202,9 +220,9 @@ def _protect(path: str) -> None:
 
 
 def _raise_loopback() -> None:
-    """A new network namespace has the loopback device alone, and that is down."""
-    any_ = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    """Bring up the loopback interface, which is initially down in a new network namespace."""
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     request = struct.pack("16sh14x", b"lo", 0)
-    flags = struct.unpack("16sh14x", fcntl.ioctl(any_, _SIOCGIFFLAGS, request))[1]
-    fcntl.ioctl(any_, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", flags | _IFF_UP))
-    any_.close()
+    flags = struct.unpack("16sh14x", fcntl.ioctl(sock, _SIOCGIFFLAGS, request))[1]
+    fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", flags | _IFF_UP))
+    sock.close()

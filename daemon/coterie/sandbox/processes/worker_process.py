@@ -1,4 +1,4 @@
-"""Watches the process that asked for a task, or the script whose command did."""
+"""Watches the worker process that requested a task, or the script whose CLI command requested it."""
 
 import os
 from typing import Final
@@ -14,9 +14,10 @@ SHELLS: Final = frozenset({"ash", "bash", "busybox", "dash", "ksh", "mksh", "sh"
 
 
 def watch(client: int, *, is_command: bool) -> "WatchedProcess":
-    """Watches the process `client`, or where that `is_command` which ends at once, the one that started it.
+    """Watch the process `client` or, if it is a short-lived CLI command (`is_command`), the script that started it.
 
-    Call it while the client waits for its answer: then no other process can have its number. Raises UserError.
+    Call this while the client is waiting for its response, so that its PID cannot have been reused. Raise UserError if
+    the process cannot be watched.
     """
     worker = _script_of(client) if is_command else client
     try:
@@ -24,33 +25,33 @@ def watch(client: int, *, is_command: bool) -> "WatchedProcess":
             raise ProcessLookupError
         descriptor = os.pidfd_open(worker)
     except OSError:
-        message = "the process that asks for a task cannot be watched from here"
-        raise UserError(message, "say how long a task may go on without a heartbeat: --lease SECONDS") from None
+        message = "cannot watch the process that requested the task"
+        raise UserError(message, "use --lease SECONDS to set how long a task may run without a heartbeat") from None
     process = WatchedProcess(worker, descriptor)
     if is_command and _script_of(client) != worker:
         process.close()
-        raise UserError("the script that asks for a task has ended", "start `coterie task next` from one that lives")
+        raise UserError(
+            "the script that requested the task has exited", "run `coterie task next` from a script that keeps running"
+        )
     return process
 
 
 class WatchedProcess:
-    """A living process; the number stays its own, since the descriptor refers to the process itself."""
+    """A process that is watched through a pidfd, which makes it safe against PID reuse."""
 
     def __init__(self, pid: int, descriptor: int) -> None:
         self.pid = pid
         self._descriptor = descriptor
 
     async def ended(self) -> None:
-        """Returns once the process has ended."""
         await trio.lowlevel.wait_readable(self._descriptor)
 
     def close(self) -> None:
-        """Ends the watch."""
         os.close(self._descriptor)
 
 
 def _script_of(command: int) -> int:
-    """The process that started a command. A shell forks for pipes and `$(...)`: then it is the shell, not its fork."""
+    """Return the PID of the process that started `command`, skipping subshells for pipelines and `$(...)`."""
     worker = _parent_of(command)
     for _ in range(FORKS_MAX):
         parent = _parent_of(worker)
@@ -66,10 +67,10 @@ def _parent_of(pid: int) -> int:
 
 
 def _is_fork_of(child: int, parent: int) -> bool:
-    """Is it a shell that does a part of its parent's script? Then both show the same command line."""
-    words = _command_line(child)
-    name = os.path.basename(words.split(b"\0")[0]).decode(errors="replace").removeprefix("-")
-    return name in SHELLS and words == _command_line(parent)
+    """Return whether `child` is a subshell of `parent`, in which case both have the same command line."""
+    command_line = _command_line(child)
+    name = os.path.basename(command_line.split(b"\0")[0]).decode(errors="replace").removeprefix("-")
+    return name in SHELLS and command_line == _command_line(parent)
 
 
 def _command_line(pid: int) -> bytes:

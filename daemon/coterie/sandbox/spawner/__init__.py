@@ -1,4 +1,4 @@
-"""Starts the commands of steps, and ends every process that they leave. Knows nothing of workflows."""
+"""Starts the commands of steps and kills any processes that they leave behind. Independent of workflows."""
 
 from coterie.formats.lines import LineSplitter
 from coterie.sandbox.processes.client import CannotStart, Exit, SupervisorLost

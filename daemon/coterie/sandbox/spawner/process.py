@@ -1,4 +1,4 @@
-"""One command as the engine sees it: what is started, its end, and as much of its output as is kept."""
+"""The engine's view of one command: its specification, its exit status and its captured output."""
 
 import os
 import signal
@@ -13,22 +13,22 @@ import anyio
 from coterie.sandbox.processes.client import KILLED_DRAIN_S, Command, Exit, SupervisorClient
 
 Stream = Literal[1, 2]
-"""The number of a descriptor: 1 is stdout, 2 is stderr."""
+"""A file descriptor number: 1 for stdout, 2 for stderr."""
 
 OnOutput = Callable[[Stream, bytes], None]
-"""Told a piece of output. It is called in the event loop, so it must be quick, and it must not raise."""
+"""A callback for each chunk of output. It runs on the event loop, so it must be fast and must not raise."""
 
-READ_BYTES: Final = 8 * 1024  # at a turn of the event loop: who floods its log must not hold up the others
+READ_BYTES: Final = 8 * 1024  # per event loop iteration, so that a noisy command cannot starve the others
 DRAIN_S: Final = 1.0
-"""The time for output of what a command left running, after its own process has ended (GitHub's runner: 5 s)."""
+"""How long to wait for output from background processes after a command exits. GitHub's runner waits 5 s."""
 
 
 @dataclass(frozen=True, slots=True)
 class SpawnedCommand:
-    """A command to start: `argv[0]` is a path. The environment is complete; nothing is inherited.
+    """A command to start. `argv[0]` is a path, and `env` is the complete environment: nothing is inherited.
 
-    `stdin` is what it can read; None is no input. With `merged` stderr comes in order with stdout, as stream 1.
-    `channel` is a descriptor of ours that becomes descriptor 3 of the command; it stays open here.
+    `stdin` is the command's input, or None for no input. With `merged`, stderr is interleaved with stdout as stream 1.
+    `channel` is a descriptor that becomes the command's descriptor 3 and stays open in this process.
     """
 
     argv: tuple[str, ...]
@@ -40,7 +40,7 @@ class SpawnedCommand:
 
 
 class HeadAndTail:
-    """The first half of `bytes_max` and the last half; what lies between is left out, and said."""
+    """A buffer that retains the first and last `bytes_max / 2` bytes of output and counts the bytes omitted."""
 
     def __init__(self, bytes_max: int) -> None:
         self._head_max = bytes_max // 2
@@ -52,12 +52,12 @@ class HeadAndTail:
         self.left_out = 0
 
     def add(self, data: bytes) -> None:
-        """One more piece of output."""
-        room = self._head_max - self._head_bytes
-        if room > 0:
-            self._head.append(data[:room])
-            self._head_bytes += min(room, len(data))
-            data = data[room:]
+        """Append a chunk of output."""
+        head_space = self._head_max - self._head_bytes
+        if head_space > 0:
+            self._head.append(data[:head_space])
+            self._head_bytes += min(head_space, len(data))
+            data = data[head_space:]
         if data:
             self._tail.append(data)
             self._tail_bytes += len(data)
@@ -66,23 +66,23 @@ class HeadAndTail:
     def _shorten(self) -> None:
         surplus = self._tail_bytes - self._tail_max
         while surplus > 0:
-            piece = self._tail.popleft()
-            gone = min(surplus, len(piece))
-            if gone < len(piece):
-                self._tail.appendleft(piece[gone:])
-            self._tail_bytes -= gone
-            self.left_out += gone
-            surplus -= gone
+            chunk = self._tail.popleft()
+            dropped = min(surplus, len(chunk))
+            if dropped < len(chunk):
+                self._tail.appendleft(chunk[dropped:])
+            self._tail_bytes -= dropped
+            self.left_out += dropped
+            surplus -= dropped
 
     @property
     def value(self) -> bytes:
-        """The captured bytes, with a line in the place of what is left out."""
-        gap = f"\n[... {self.left_out} bytes left out ...]\n".encode() if self.left_out else b""
+        """The captured bytes, with a marker line in place of the omitted part."""
+        gap = f"\n[... {self.left_out} bytes omitted ...]\n".encode() if self.left_out else b""
         return b"".join([*self._head, gap, *self._tail])
 
 
 class Process:
-    """A command from its start to its end; await `wait()`, or use it as a context manager that ends it."""
+    """A started command. Await `wait()`, or use it as a context manager that stops the command on exit."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class Process:
         self._grace_s = grace_s
         self._on_pipe_closed = on_pipe_closed
         self.pipes = pipes
-        """The open descriptors from which its output is read."""
+        """The open descriptors from which the command's output is read."""
 
     async def __aenter__(self) -> "Process":
         return self
@@ -109,13 +109,13 @@ class Process:
 
     @property
     def ended(self) -> bool:
-        """Has its own process ended, or never begun?"""
+        """True if the main process has exited or could not be started."""
         return self._command.has_ended
 
     async def wait(self) -> Exit:
-        """Returns when it has ended, its output has been told, and what it left running has been killed.
+        """Wait until the command has exited, its output has been delivered, and its leftover processes are dead.
 
-        On cancellation it is stopped first (see `stop`). Raises CannotStart, SupervisorLost.
+        On cancellation, stop the command first (see `stop`). Raise CannotStart or SupervisorLost.
         """
         try:
             await self._client.wait(self._command)
@@ -126,9 +126,10 @@ class Process:
         return self._command.get_exit()
 
     async def stop(self) -> None:
-        """Ends it: SIGTERM to its process group, after the grace SIGKILL to all that it started. Output is still told.
+        """Send SIGTERM to the process group and, after the grace period, SIGKILL to all of the command's processes.
 
-        Shielded from cancellation, and bounded by the grace and a few seconds.
+        Output is still delivered. The call is shielded from cancellation, and takes at most the grace period plus a few
+        seconds.
         """
         if self._command.has_processes:
             with anyio.CancelScope(shield=True):
@@ -150,7 +151,7 @@ class Process:
             await self._client.wait_until(self._command.id, lambda: not self.pipes)
 
     def read(self, descriptor: int) -> bool:
-        """Reads output, or the end of it; returns whether there may be more. Raises BlockingIOError."""
+        """Read one chunk of output, and return False at EOF. Raise BlockingIOError if no data is available."""
         data = os.read(descriptor, READ_BYTES)
         if data:
             self._on_output(self.pipes[descriptor], data)
@@ -159,7 +160,7 @@ class Process:
         return False
 
     def read_all(self) -> None:
-        """Takes what the pipes hold now: as much as one of them can (64 KiB)."""
+        """Read everything that is currently buffered in the pipes, which hold up to 64 KiB each."""
         for descriptor in list(self.pipes):
             try:
                 while self.read(descriptor):

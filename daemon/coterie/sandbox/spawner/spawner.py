@@ -1,7 +1,7 @@
-"""Starts commands from which no process escapes: the engine's side of `coterie.sandbox.processes`.
+"""Starts commands under a supervisor. This is the engine's client for `coterie.sandbox.processes`.
 
-A supervisor dies with this process, however it dies, and takes every descendant along. What kills the supervisor
-itself is found by its environment: see its `tracking`.
+When this process dies for any reason, the supervisor kills all its descendants and exits. If the supervisor itself is
+killed, the processes are found through their environment; see `coterie.sandbox.processes.tracking`.
 """
 
 import os
@@ -19,7 +19,7 @@ from coterie.sandbox.spawner.process import OnOutput, Process, SpawnedCommand, S
 
 ANSWERS_A_TURN: Final = 64
 EVENTS_A_TURN: Final = 256
-_LOST_MESSAGE: Final = "the process that supervises the commands is gone"
+_LOST_MESSAGE: Final = "the supervisor process exited unexpectedly"
 
 
 class SpawnerSettings(Protocol):
@@ -42,7 +42,7 @@ class SpawnerSettings(Protocol):
 
 
 class Dispatcher:
-    """Reads the replies of one supervisor and the output of all its commands, with a single epoll instance."""
+    """A dispatcher for one supervisor's replies and the output of all its commands, using a single epoll instance."""
 
     def __init__(self, control: SupervisorSocket, grace_s: float) -> None:
         self.client = SupervisorClient(control, _LOST_MESSAGE, has_reader=True)
@@ -52,34 +52,34 @@ class Dispatcher:
         self._epoll.register(control.end, select.EPOLLIN)
         self._readers: dict[int, Process] = {}
         self._young: dict[int, Process] = {}
-        """The processes whose output is not watched yet, by command id."""
+        """The processes whose output is not being polled yet, by command ID."""
         self._born = anyio.Event()
         self.was_used = False
 
     async def start(self, command: SpawnedCommand, on_output: OnOutput) -> Process:
-        """Asks for a command to be started; `Process.wait` tells whether it could be. Raises SupervisorLost."""
+        """Request that a command be started. Raise SupervisorLost; `Process.wait` reports a failure to start."""
         if not self.client.is_connected:
             raise SupervisorLost(_LOST_MESSAGE)
         self.was_used = True
         pipes: dict[int, Stream] = {}
-        theirs: list[int] = []
+        child_descriptors: list[int] = []
         try:
-            parts = _open(command, pipes, theirs)
-            given = theirs if command.channel is None else [*theirs, command.channel]
-            state = await self.client.spawn(parts, given, command.argv, command.env, command.cwd)
-        except BaseException:  # cancelled, or out of descriptors: nothing was started, and our ends are open
+            roles = _open(command, pipes, child_descriptors)
+            descriptors = child_descriptors if command.channel is None else [*child_descriptors, command.channel]
+            state = await self.client.spawn(roles, descriptors, command.argv, command.env, command.cwd)
+        except BaseException:  # cancelled or out of descriptors: nothing started, so close the read ends
             for descriptor in pipes:
                 os.close(descriptor)
             raise
         finally:
-            for descriptor in theirs:
+            for descriptor in child_descriptors:
                 os.close(descriptor)
         process = self._young[state.id] = Process(self.client, state, pipes, on_output, self._grace_s, self._unwatch)
         self._born.set()
         return process
 
     async def dispatch(self) -> None:
-        """Passes on what comes, until the supervisor is gone, or it is cancelled."""
+        """Dispatch replies and output until the supervisor exits or the task is cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._watch_output)
             await self._take_events()
@@ -130,26 +130,27 @@ class Dispatcher:
                 self._watch(process)
 
 
-def _open(command: SpawnedCommand, ours: dict[int, Stream], theirs: list[int]) -> str:
-    """Opens what the command reads and writes, and says which part each of `theirs` plays (see supervisor.py)."""
-    parts = ""
+def _open(command: SpawnedCommand, pipes: dict[int, Stream], child_descriptors: list[int]) -> str:
+    """Open the command's streams, and return the role of each of `child_descriptors` (see supervisor.py)."""
+    roles = ""
     if command.stdin is not None:
-        theirs.append(memory_file(command.stdin))
-        parts += "i"
+        child_descriptors.append(memory_file(command.stdin))
+        roles += "i"
     streams: tuple[Stream, ...] = (1,) if command.merged else (1, 2)
     for stream in streams:
         read_end, write_end = os.pipe2(os.O_CLOEXEC)
-        os.set_blocking(read_end, False)  # of our end alone
-        ours[read_end] = stream
-        theirs.append(write_end)
-        parts += "m" if command.merged else "oe"[stream - 1]
-    return parts if command.channel is None else parts + "c"
+        os.set_blocking(read_end, False)  # affects only the read end
+        pipes[read_end] = stream
+        child_descriptors.append(write_end)
+        roles += "m" if command.merged else "oe"[stream - 1]
+    return roles if command.channel is None else roles + "c"
 
 
 class Spawner:
-    """Starts commands, many at a time, below one supervisor; a Resource of the engine.
+    """An engine Resource that runs concurrent commands under one supervisor.
 
-    If a command kills the supervisor, all that runs then ends with SupervisorLost, and the next has a new one.
+    If a command kills the supervisor, all running commands fail with SupervisorLost, and a new supervisor is started
+    for later ones.
     """
 
     def __init__(self, settings: SpawnerSettings) -> None:
@@ -161,7 +162,7 @@ class Spawner:
         self._opened = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Serves until it is cancelled; when it returns every process that it started is dead."""
+        """Run until cancelled. All started processes are dead by the time this returns."""
         if self._is_named:
             await kill_orphans(self._prefix)
         while True:
@@ -181,21 +182,21 @@ class Spawner:
             await see_out(pid, control)
             self._dispatcher.client.fail_commands()
         if not self._dispatcher.was_used:
-            raise RuntimeError("the supervisor of the engine's processes ended before it had anything to do")
+            raise RuntimeError("the engine's supervisor process exited before it received any command")
 
     async def start(self, command: SpawnedCommand, on_output: OnOutput) -> Process:
-        """Starts a command. Raises SupervisorLost; `Process.wait` raises CannotStart."""
+        """Start a command. Raise SupervisorLost; CannotStart is raised later by `Process.wait`."""
         if self._dispatcher is None:
-            raise RuntimeError("the spawner does not run")
+            raise RuntimeError("the spawner is not running")
         if not self._opened.is_set():
-            await self._opened.wait()  # for the next supervisor
+            await self._opened.wait()  # wait for the replacement supervisor
         return await self._dispatcher.start(command, on_output)
 
     async def run_command(self, command: SpawnedCommand, on_output: OnOutput) -> Exit:
-        """Runs a command to its end, its output told as it comes. When it returns nothing of it lives.
+        """Run a command to completion, streaming its output. None of its processes survives the call.
 
-        On cancellation: SIGTERM to its process group, after the grace SIGKILL to all that it started. Raises
-        CannotStart, SupervisorLost.
+        On cancellation, send SIGTERM to its process group and, after the grace period, SIGKILL to all its processes.
+        Raise CannotStart or SupervisorLost.
         """
         process = await self.start(command, on_output)
         return await process.wait()
