@@ -1,7 +1,7 @@
-"""The file of an artifact: its name, its number, and its way back into files.
+"""Artifact archives: name validation, numeric IDs, digests and extraction.
 
-Shared by the runner, the control socket and the command line. Source: actions/toolkit, packages/artifact/src/internal/
-download/download-artifact.ts.
+Shared by the runner, the control socket and the CLI.
+Source: actions/toolkit, packages/artifact/src/internal/download/download-artifact.ts.
 """
 
 import hashlib
@@ -17,93 +17,98 @@ from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
 AS_IS: Final = b"one file, uploaded as it is"
-"""The comment of a zip file that stands for the only file in it, which is stored without compression."""
+"""The zip comment that marks an archive as a wrapper around one uncompressed file. The value is stored in archives."""
 FORBIDDEN: Final = '":<>|*?\r\n\0'
-"""Characters that a path in an artifact may not hold: other systems could not unpack it."""
+"""Characters that are not allowed in an artifact path, because other operating systems could not extract it."""
 NAME_CHARS_MAX: Final = 255
-_NUMBER_BYTES: Final = 6  # a number in JavaScript is exact up to 2^53
+_NUMBER_BYTES: Final = 6  # JavaScript integers are exact up to 2^53
 _CHUNK_BYTES: Final = 1024 * 1024
 _LOCAL_HEADER_BYTES: Final = 30
 
 
 def artifact_number(artifact: Artifact) -> int:
-    """The `artifact-id` of actions: the same on every peer, and another for every name and content."""
+    """Return the `artifact-id` that actions see. It depends only on the name and content, so all peers agree on it."""
     return int.from_bytes(hashlib.sha256(f"{artifact.name}\0{artifact.blob}".encode()).digest()[:_NUMBER_BYTES])
 
 
 def single_file(archive: Path) -> tuple[str, int, int] | None:
-    """The name, the place and the length of the file for which a zip file stands; None for one that is kept as such.
+    """Return the name, offset and size of the file in a single-file wrapper, or None for an ordinary zip archive.
 
-    Raises BadZipFile, and ValueError for one that says so and has another number of files.
+    Raise BadZipFile, or ValueError if the archive is marked as a wrapper but does not contain exactly one file.
     """
-    with archive.open("rb") as opened:
-        opened.seek(max(0, os.path.getsize(archive) - len(AS_IS)))
-        if opened.read() != AS_IS:
+    with archive.open("rb") as file:
+        file.seek(max(0, os.path.getsize(archive) - len(AS_IS)))
+        if file.read() != AS_IS:
             return None
-        with zipfile.ZipFile(opened) as listed:
-            [entry] = listed.infolist()
-        opened.seek(entry.header_offset)
-        header = opened.read(_LOCAL_HEADER_BYTES)
-    names = int.from_bytes(header[26:28], "little") + int.from_bytes(header[28:30], "little")
-    return entry.filename, entry.header_offset + _LOCAL_HEADER_BYTES + names, entry.file_size
+        with zipfile.ZipFile(file) as zip_file:
+            [entry] = zip_file.infolist()
+        file.seek(entry.header_offset)
+        header = file.read(_LOCAL_HEADER_BYTES)
+    name_and_extra_bytes = int.from_bytes(header[26:28], "little") + int.from_bytes(header[28:30], "little")
+    return entry.filename, entry.header_offset + _LOCAL_HEADER_BYTES + name_and_extra_bytes, entry.file_size
 
 
 def artifact_digest(archive: Path) -> str:
-    """The SHA-256 of what a download gives: of the file for which the zip file stands, or of the zip file itself."""
-    _, start, left = single_file(archive) or ("", 0, os.path.getsize(archive))
+    """Return the SHA-256 of the download: the wrapped file for a single-file wrapper, otherwise the zip archive."""
+    _, start, remaining = single_file(archive) or ("", 0, os.path.getsize(archive))
     digest = hashlib.sha256()
     with archive.open("rb") as content:
         content.seek(start)
-        while chunk := content.read(min(_CHUNK_BYTES, left)):
+        while chunk := content.read(min(_CHUNK_BYTES, remaining)):
             digest.update(chunk)
-            left -= len(chunk)
+            remaining -= len(chunk)
     return digest.hexdigest()
 
 
 def check_artifact_name(name: str) -> None:
-    """Raises UserError for a name that no folder can have. Events of peers may hold any text, so readers ask too."""
+    """Raise UserError if `name` is not a valid directory name.
+
+    Readers must check too, because events from other peers can contain any string.
+    """
     for character in FORBIDDEN + "\\/":
         if character in name:
             raise UserError(f"The artifact name is not valid: {name[:NAME_CHARS_MAX]!r}. It contains {character!r}")
     if not name or name in (".", "..") or len(name) > NAME_CHARS_MAX:
-        raise UserError(f"The artifact name is not valid: {name[:80]!r}. It needs 1 to {NAME_CHARS_MAX} characters")
+        raise UserError(f"The artifact name is not valid: {name[:80]!r}. It must have 1 to {NAME_CHARS_MAX} characters")
 
 
-def artifact_folders(names: Iterable[str], folder: Path) -> dict[str, Path]:
-    """A folder below `folder` for each artifact. Raises UserError if one of them would lie elsewhere."""
-    folders: dict[str, Path] = {}
+def artifact_folders(names: Iterable[str], directory: Path) -> dict[str, Path]:
+    """Return a subdirectory of `directory` for each artifact. Raise UserError if one would resolve outside it."""
+    directories: dict[str, Path] = {}
     for name in names:
         check_artifact_name(name)
-        folders[name] = folder / name
-        if folders[name].is_symlink():
-            raise UserError(f"{folders[name]} is a link, so the artifact {name!r} is not put there", "remove the link")
-    return folders
+        directories[name] = directory / name
+        if directories[name].is_symlink():
+            raise UserError(f"cannot extract artifact {name!r}: {directories[name]} is a symlink", "remove the symlink")
+    return directories
 
 
-def unpack_artifact(archive: Path, folder: Path, follow_links: bool = False) -> int:
-    """Puts the files of an artifact into `folder`, over those that are there; returns how many they are.
+def unpack_artifact(archive: Path, directory: Path, follow_links: bool = False) -> int:
+    """Extract an artifact into `directory`, overwriting existing files, and return the number of files.
 
-    With `follow_links` they may go where links in the folder lead; an artifact itself brings none. Raises UserError for
-    what is no sound zip file, and before anything is written for a path that leaves the folder.
+    With `follow_links`, existing symlinks in the directory are followed. The artifact itself never creates symlinks.
+    Raise UserError if the archive is invalid or, before anything is written, if a path escapes the directory.
     """
     try:
-        with zipfile.ZipFile(archive) as opened:
-            files = [entry for entry in opened.infolist() if not entry.is_dir()]
-            targets = [_target(entry.filename, folder, follow_links) for entry in files]
+        with zipfile.ZipFile(archive) as zip_file:
+            files = [entry for entry in zip_file.infolist() if not entry.is_dir()]
+            targets = [_target(entry.filename, directory, follow_links) for entry in files]
             for entry, target in zip(files, targets, strict=True):
-                _unpack(opened, entry, target)
+                _unpack(zip_file, entry, target)
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError) as error:
-        raise UserError(f"the artifact is no sound zip file: {error}") from None
+        raise UserError(f"the artifact is not a valid zip file: {error}") from None
     return len(files)
 
 
-def _target(filename: str, folder: Path, follow_links: bool) -> Path:
-    name = filename.lstrip("/")  # GitHub's own client begins every name with one
+def _target(filename: str, directory: Path, follow_links: bool) -> Path:
+    name = filename.lstrip("/")  # GitHub's client starts every name with a slash
     if ".." in name.split("/"):
-        raise UserError(f"Malformed extraction path: {name!r} leaves the folder")
-    target = folder / name
-    if not follow_links and not target.resolve().is_relative_to(folder.resolve()):
-        raise UserError(f"Malformed extraction path: {name!r} leaves the folder by a link", "choose an empty folder")
+        raise UserError(f"Malformed extraction path: {name!r} escapes the directory")
+    target = directory / name
+    if not follow_links and not target.resolve().is_relative_to(directory.resolve()):
+        raise UserError(
+            f"Malformed extraction path: {name!r} escapes the directory through a symlink", "choose an empty directory"
+        )
     return target
 
 
@@ -112,6 +117,6 @@ def _unpack(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -> N
         target.parent.mkdir(parents=True, exist_ok=True)
         out = target.open("wb")
     except (FileExistsError, NotADirectoryError, IsADirectoryError):
-        raise UserError(f"{target} cannot be written: a file stands where a folder must be, or a folder") from None
+        raise UserError(f"cannot write {target}: it is a directory, or one of its parents is a file") from None
     with out, archive.open(entry) as source:
         shutil.copyfileobj(source, out, _CHUNK_BYTES)

@@ -1,4 +1,4 @@
-"""Numbers, times and many names, as people read them."""
+"""Human-readable formatting of numbers, durations and lists of names."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -7,9 +7,9 @@ NAMES_MAX: Final = 5
 
 
 def listed(names: Sequence[str], count: int = 0) -> str:
-    """`a`, `a and b`, `a, b and c`, at most NAMES_MAX of them: `a, b, c, d, e and 7 more`.
+    """Format names as `a`, `a and b` or `a, b and c`, showing at most NAMES_MAX: `a, b, c, d, e and 7 more`.
 
-    Where the names are only the first of more things, `count` says of how many.
+    If `names` is only the start of a longer list, pass the total as `count`.
     """
     count = max(count, len(names))
     if count > NAMES_MAX:
@@ -23,27 +23,31 @@ def truncate(text: str, max_chars: int) -> str:
 
 
 def count(number: int, noun: str) -> str:
-    """1 peer, 2 peers, 1,204 events."""
+    """Format a count with its noun: `1 peer`, `2 peers`, `1,204 events`."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
 def duration(seconds: float) -> str:
-    """0.4 s, 12 s, 3 min 20 s, 2 h 5 min, 4 d 3 h."""
+    """Format a duration: `0.4 s`, `12 s`, `3 min 20 s`, `2 h 5 min`, `4 d 3 h`."""
     if seconds < 10:
         return f"{max(seconds, 0):.1f} s"
-    whole = round(seconds)
-    for unit, size, smaller, part in (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s", 1)):
-        if whole >= size:
-            rest = whole % size // part
-            return f"{whole // size} {unit} {rest} {smaller}" if rest else f"{whole // size} {unit}"
-    return f"{whole} s"
+    whole_seconds = round(seconds)
+    for unit, size, subunit, subunit_size in (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s", 1)):
+        if whole_seconds >= size:
+            remainder = whole_seconds % size // subunit_size
+            return (
+                f"{whole_seconds // size} {unit} {remainder} {subunit}"
+                if remainder
+                else f"{whole_seconds // size} {unit}"
+            )
+    return f"{whole_seconds} s"
 
 
 def shortened(text: str, chars_max: int) -> str:
-    """The text, cut where it is longer."""
+    """Truncate `text` to at most `chars_max` characters, including the ellipsis."""
     return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
 
 
 def one_line(text: str, chars_max: int) -> str:
-    """The text on one line, cut where it is longer."""
+    """Collapse all whitespace to single spaces, then truncate to at most `chars_max` characters."""
     return shortened(" ".join(text.split()), chars_max)

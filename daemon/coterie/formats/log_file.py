@@ -1,7 +1,7 @@
-"""Log files: every line with its time, cut where they become too long. Jobs and steps, in the daemon or not, have them.
+"""Size-limited log files with a timestamp on each line, used for jobs and steps both with and without the daemon.
 
-A line is `2026-11-21T14:31:00.123Z text\\n`. Lines gather in memory and go to the file in one write per turn of the
-event loop; whoever follows is woken by an event.
+A line looks like `2026-11-21T14:31:00.123Z text\\n`. Lines are buffered and written once per event loop iteration. An
+event wakes the tasks that follow the log.
 """
 
 import os
@@ -18,23 +18,23 @@ from coterie.system.wall_clock import rfc3339
 LINE_CHARS_MAX: Final = 64 * 1024
 GATHERED_BYTES_MAX: Final = 64 * 1024
 LOCAL_LOG_BYTES_MAX: Final = 4 * 1024**3
-"""The length of a log of `coterie run`; the daemon has a setting."""
+"""The log size limit for `coterie run`. The daemon takes its limit from a setting."""
 
 _NOTICE_BYTES: Final = 200
-"""Room kept for the line that says what was cut."""
+"""The space reserved for the truncation notice."""
 
 
 def open_log(path: Path, bytes_max: int, wall_ms: Callable[[], int], append: bool = False) -> "LogFile":
-    """A log in a folder of its user alone; with `append` it goes on behind what is there. Raises OSError."""
+    """Open a log file that only this user can access. With `append`, preserve its content. Raise OSError on failure."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not append:
-        path.unlink(missing_ok=True)  # an earlier one may be a blob by now
+        path.unlink(missing_ok=True)  # an earlier log may have become a blob
     mode = os.O_APPEND if append else os.O_TRUNC
     return LogFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | mode, 0o600), bytes_max, wall_ms)
 
 
 class LogFile:
-    """One open log (ports.tasks.LogWriter)."""
+    """An open log file. Implements `ports.tasks.LogWriter`."""
 
     def __init__(self, file: int, bytes_max: int, wall_ms: Callable[[], int]) -> None:
         self._file = file
@@ -52,16 +52,16 @@ class LogFile:
         self.closed = False
 
     def line(self, text: str) -> None:
-        """Adds a line with the present time; a text with line ends, or a very long one, becomes several."""
-        at = 0
-        while len(text) - at > LINE_CHARS_MAX:
-            end = text.rfind("\n", at, at + LINE_CHARS_MAX + 1)
-            self._add(text[at : at + LINE_CHARS_MAX if end < 0 else end])
-            at = at + LINE_CHARS_MAX if end < 0 else end + 1
-        self._add(text[at:])
+        """Append a line with the current time. Multi-line or very long text is written as several lines."""
+        start = 0
+        while len(text) - start > LINE_CHARS_MAX:
+            end = text.rfind("\n", start, start + LINE_CHARS_MAX + 1)
+            self._add(text[start : start + LINE_CHARS_MAX if end < 0 else end])
+            start = start + LINE_CHARS_MAX if end < 0 else end + 1
+        self._add(text[start:])
 
     def _add(self, text: str) -> None:
-        """Adds lines, none of them too long, all with one time."""
+        """Append lines that are within the length limit, all with the same timestamp."""
         stamp = self._time()
         data = b"%b%b\n" % (stamp, text.encode("utf-8", "replace").replace(b"\n", b"\n" + stamp))
         if len(data) <= self._room_bytes:
@@ -71,7 +71,7 @@ class LogFile:
             if len(line) + 1 <= self._room_bytes:
                 self._gather(line + b"\n")
             else:
-                self._room_bytes = 0  # from the first line that does not fit on: no holes
+                self._room_bytes = 0  # drop all later lines too, so the log has no gaps
                 self._missing_bytes += len(line) + 1
                 self._missing_lines += 1
 
@@ -85,7 +85,7 @@ class LogFile:
             self.flush()
 
     def flush(self) -> None:
-        """Writes what has gathered, and wakes who follows."""
+        """Write the buffered lines and wake the followers."""
         if not self._gathered:
             return
         data = b"".join(self._gathered)
@@ -93,20 +93,20 @@ class LogFile:
         try:
             write_sparing(self._file, data)
         except OSError as error:
-            if error.errno in FULL:  # as with a log that is too long: another attempt would come no further
+            if error.errno in FULL:  # treat it like the size limit: a retry would fail too
                 self._room_bytes = 0
                 self._missing_bytes += len(data)
                 self._missing_lines += data.count(b"\n")
-            else:  # told when the log is closed: the steps must not learn of it
+            else:  # raised by close(), so that it does not affect the steps
                 self._failure = self._failure or error
         self._wake_followers()
 
     def close(self) -> None:
-        """Says what was cut. Raises the OSError of the first write that failed."""
+        """Write a truncation notice if lines were dropped, and close the file. Raise the first write error, if any."""
         self.flush()
         if self._missing_lines:
-            notice = f"log cut here: {self._missing_lines} lines ({self._missing_bytes} bytes) more are not kept\n"
-            with suppress(OSError):  # it may take of the room that is spared
+            notice = f"log truncated: {self._missing_lines} more lines ({self._missing_bytes} bytes) were dropped\n"
+            with suppress(OSError):  # the notice may use the reserved disk space
                 os.write(self._file, self._time() + notice.encode())
         os.close(self._file)
         self.closed = True

@@ -1,4 +1,4 @@
-"""The lines of a job's log: each begins with its time, and some with a mark that says what they are."""
+"""Parsing of job logs. Each line starts with a timestamp, optionally followed by a marker such as `##[group]`."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -8,19 +8,19 @@ GROUP: Final = "##[group]"
 END_GROUP: Final = "##[endgroup]"
 
 
-def lines_of_step(log: Iterable[str], begun: str, ended: str, prefix: str = "") -> list[str]:
-    """Finds what a step printed between two RFC 3339 times, without what the runner says of it before.
+def lines_of_step(log: Iterable[str], started_at: str, ended_at: str, prefix: str = "") -> list[str]:
+    """Return a step's output between two RFC 3339 timestamps, without the runner's header group.
 
-    `prefix` begins the lines of its job in the log of a whole run.
+    `prefix` selects the job's lines in the combined log of a run.
     """
-    lines = list(_between(log, begun, ended, prefix))
+    lines = list(_between(log, started_at, ended_at, prefix))
     heading = next((index for index, line in enumerate(lines) if line.startswith(GROUP)), None)
     if heading is None:
         return lines
     return lines[next((i for i, line in enumerate(lines) if i > heading and line.startswith(END_GROUP)), -1) + 1 :]
 
 
-def _between(log: Iterable[str], begun: str, ended: str, prefix: str) -> Iterator[str]:
+def _between(log: Iterable[str], started_at: str, ended_at: str, prefix: str) -> Iterator[str]:
     for line in log:
-        if begun <= line[: TIMESTAMP_CHARS - 1] <= ended and line.startswith(prefix, TIMESTAMP_CHARS):
+        if started_at <= line[: TIMESTAMP_CHARS - 1] <= ended_at and line.startswith(prefix, TIMESTAMP_CHARS):
             yield line[TIMESTAMP_CHARS + len(prefix) :]

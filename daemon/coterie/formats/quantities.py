@@ -1,4 +1,4 @@
-"""Times and sizes as people write them: `30s`, `1h30m`, `512MB`, `2GiB`."""
+"""Parsing of human-readable durations and sizes: `30s`, `1h30m`, `512MB`, `2GiB`."""
 
 import math
 import re
@@ -19,7 +19,7 @@ _SIZE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-zA-Z]*)")
 
 
 def duration_s(value: object) -> float:
-    """Seconds of a number, or of a text such as `90`, `1h30m` or `250ms`. Raises ValueError."""
+    """Convert a number, or a string such as `90`, `1h30m` or `250ms`, to seconds. Raise ValueError if invalid."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         seconds = float(value)
     elif isinstance(value, str) and _DURATION.fullmatch(value.strip()):
@@ -34,7 +34,7 @@ def duration_s(value: object) -> float:
 
 
 def size_bytes(value: object) -> int:
-    """Bytes of a number, or of a text such as `512MB` (10⁶) or `2GiB` (2³⁰). Raises ValueError."""
+    """Convert a number, or a string such as `512MB` (10⁶) or `2GiB` (2³⁰), to bytes. Raise ValueError if invalid."""
     if isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value) and value >= 0:
         return round(value)
     match = _SIZE.fullmatch(value.strip()) if isinstance(value, str) else None
@@ -51,10 +51,10 @@ Duration = Annotated[
         {"anyOf": [{"type": "number", "minimum": 0}, {"type": "string", "pattern": "^([0-9.]+(ms|[smhdw])? ?)+$"}]}
     ),
 ]
-"""A time, held in seconds."""
+"""A duration in seconds."""
 
 PositiveDuration = Annotated[Duration, Field(gt=0)]
-"""The same, more than none."""
+"""A duration in seconds that is greater than zero."""
 
 Size = Annotated[
     int,
@@ -63,4 +63,4 @@ Size = Annotated[
         {"anyOf": [{"type": "integer", "minimum": 0}, {"type": "string", "pattern": "^[0-9.]+ ?[kKmMgGtT]?i?[bB]?$"}]}
     ),
 ]
-"""An amount of memory or disk, held in bytes."""
+"""An amount of memory or disk space in bytes."""

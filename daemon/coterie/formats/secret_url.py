@@ -1,4 +1,4 @@
-"""Addresses that are secrets: whoever has one can write there. Only what tells the service is ever shown."""
+"""URLs that are secrets because they grant write access. Only the part that identifies the service is displayed."""
 
 import os
 import re
@@ -18,22 +18,22 @@ _PART: Final = re.compile(r"[^/?&=:@,#\s]{5,}")
 
 
 def stands_elsewhere(text: str) -> bool:
-    """Does a setting name a variable or a file, in place of the secret itself?"""
+    """Return whether a setting refers to an environment variable or a file instead of containing the secret."""
     return text.startswith((FROM_ENVIRONMENT, FROM_FILE))
 
 
 def read_secret(text: str, environment: Mapping[str, str] = os.environ) -> str:
-    """The secret that a setting means: the text itself, or what stands in `env:NAME` or `file:PATH`.
+    """Resolve a setting to its secret: the literal value, or the content of `env:NAME` or `file:PATH`.
 
-    Raises UserError where there is none.
+    Raise UserError if the referenced secret is missing or empty.
     """
     if text.startswith(FROM_ENVIRONMENT):
         name = text.removeprefix(FROM_ENVIRONMENT)
         secret = environment.get(name, "")
-        hint = f"set {name} in the environment of the daemon"
+        hint = f"set {name} in the daemon's environment"
     elif text.startswith(FROM_FILE):
         path = Path(text.removeprefix(FROM_FILE)).expanduser()
-        hint = f"write it into {path}, so that the daemon's user can read it"
+        hint = f"write the secret to {path} and make the file readable by the daemon's user"
         secret = read_given(path, BYTES_MAX, hint).decode(errors="replace")
     else:
         return text
@@ -43,7 +43,7 @@ def read_secret(text: str, environment: Mapping[str, str] = os.environ) -> str:
 
 
 def is_address(text: str) -> bool:
-    """Is it an address with a scheme, and with a host where that is http?"""
+    """Return whether `text` is a URL with a scheme. An HTTP(S) URL must also have a host."""
     if not _SCHEME.match(text) or not text.isprintable() or " " in text:
         return False
     try:
@@ -53,14 +53,16 @@ def is_address(text: str) -> bool:
         return False
 
 
-def is_http(address: str) -> bool:
-    """Is it the address of a web server?"""
-    return address.lower().startswith(("http://", "https://"))
+def is_http(url: str) -> bool:
+    return url.lower().startswith(("http://", "https://"))
 
 
 def shortened(text: str) -> str:
-    """Shortens an address to what may be shown: the server of `https://…`, of other services their name, since all else
-    may be a secret; and the whole name of a variable or a file."""
+    """Return the part of a URL that is safe to display.
+
+    This is the scheme, host and port of an HTTP(S) URL, and only the scheme of any other URL, whose host may be secret
+    too. `env:` and `file:` references are returned unchanged.
+    """
     if stands_elsewhere(text) or not text:
         return text
     scheme = text.partition("://")[0]
@@ -73,10 +75,12 @@ def shortened(text: str) -> str:
     return f"{scheme}://{host}{f':{parts.port}' if parts.port else ''}/…"
 
 
-def without_secret(text: str, address: str) -> str:
-    """Takes all parts of the address out of what a service said: some repeat the path that was asked for."""
-    host, _, rest = address.partition("://")[2].partition("/")
-    secret = f"{host.rpartition('@')[0] if is_http(address) else host}/{rest}"
-    for part in sorted({each for found in _PART.findall(secret) for each in (found, unquote(found))}, key=len)[::-1]:
+def without_secret(text: str, url: str) -> str:
+    """Remove the secret parts of `url` from a service's response. Some services echo the requested path."""
+    host, _, path = url.partition("://")[2].partition("/")
+    secret = f"{host.rpartition('@')[0] if is_http(url) else host}/{path}"
+    for part in sorted({spelling for token in _PART.findall(secret) for spelling in (token, unquote(token))}, key=len)[
+        ::-1
+    ]:
         text = text.replace(part, "…")
     return text

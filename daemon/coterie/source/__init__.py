@@ -1,4 +1,4 @@
-"""Packs and unpacks source trees: one tar file each, with what git knows of them.
+"""Packs source trees and their git history into tar files, and unpacks them.
 
-Commands use this too, so it imports neither trio nor pydantic.
+The CLI uses this package too, so it imports neither trio nor pydantic.
 """

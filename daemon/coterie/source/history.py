@@ -1,7 +1,7 @@
-"""Packs the git history of a source tree, so that a job finds the repository as a fresh clone has it.
+"""Packs a source tree's git history, so that a job sees the repository as a fresh clone.
 
-It travels in the tree's own tar file, as two entries below `.git`, where no file of a tree can be: `facts` (JSON) and
-`pack` (gitformat-pack). The user's own configuration, credentials and hooks stay where they are.
+The history is stored in the tree's tar file as two entries under `.git`, where they cannot collide with source files:
+`facts` (JSON) and `pack` (gitformat-pack). The user's configuration, credentials and hooks are not included.
 """
 
 import io
@@ -28,11 +28,14 @@ FILES: Final = "files"
 COMMIT: Final = "commit"
 MODULES: Final = "modules/"
 REMOTE: Final = "remote"
-"""Below OURS `files` is the tree as it lay there, and `modules/N/` has the same of the N-th repository within, with its
-`commit`, its `refs/heads/` and `refs/tags/`. Where steps fetch, `remote` is the newest commit that the remote has.
-Releases that do not know these names pass them over."""
+"""Ref names under COTERIE_REFS. Older releases ignore the names that they do not know.
+
+- `files` is the work tree, including uncommitted changes.
+- `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
+- `remote` is the newest commit that the remote has. It is only set if steps fetch.
+"""
 LARGE_FILES: Final = ":(attr:filter=lfs)"
-"""The files of which git has a pointer alone, in git's words."""
+"""The pathspec for files that Git LFS stores as pointers."""
 HISTORY_BYTES_MAX: Final = 4 * 1024**3
 GIT_S_MAX: Final = 300.0
 WORKFLOWS_MAX: Final = 500
@@ -40,7 +43,7 @@ _NOTHING: Final[Mapping[str, str]] = {}
 _BY_SSH: Final = re.compile(
     r"(?:ssh://)?git@([\w-]+(?:\.[\w-]+)+)(?::22(?=/))?[:/](?!\d+/)([^/:]+(?:/[^/:]+?)+?)(?:\.git)?/?"
 )
-"""The address by SSH of a repository on GitHub or a server like it, which has the same path by HTTPS."""
+"""The SSH URL of a repository on GitHub or a similar forge, which serves the same path over HTTPS."""
 _AS_IT_IS: Final = "--no-replace-objects"
 _WANTS_MORE: Final = re.compile(
     r"""(?:^[^\S\n]*(?:-\s+)?["']?|[{,]\s*)"""
@@ -48,15 +51,15 @@ _WANTS_MORE: Final = re.compile(
     re.MULTILINE | re.IGNORECASE,
 )
 _FETCHES: Final = re.compile(r"\bgit\s+(?:-\S+\s+)*(?:fetch|pull)\b|/(?:paths-filter|changed-files)@")
-"""A script, or an action, that gets more of the history than its checkout did."""
+"""A command or action that fetches more history than the checkout provided."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryFacts:
-    """The commit that the tree was made from, and the ref that it is on.
+    """The commit that a source tree is based on, and the ref that points to it.
 
-    `refs` are the branches and tags that go along, `origin` is the URL of the repository's remote. The parents of the
-    commits in `shallow` are not in the pack.
+    `refs` are the included branches and tags, and `origin` is the remote's URL. The parents of the commits in `shallow`
+    are not in the pack.
     """
 
     commit: str
@@ -68,24 +71,26 @@ class HistoryFacts:
 
 @dataclass(frozen=True, slots=True)
 class Added:
-    """The things that went along with a tree: does the pack have its files too? And what was left out, and why."""
+    """The result of `append_history`: whether the pack includes the tree's files, and the paths skipped, with
+    reasons.
+    """
 
     has_files: bool
     left_out: tuple[str, ...] = ()
 
 
 def wants_all(workflows: Iterable[str]) -> bool:
-    """Does a workflow ask its checkout for more than the newest commit? These are their texts."""
+    """Return whether the source of any workflow asks its checkout for more than the latest commit."""
     return any(_WANTS_MORE.search(text) for text in workflows)
 
 
 def do_fetch(workflows: Iterable[str]) -> bool:
-    """Do steps of a workflow fetch from the repository's remote? These are their texts."""
+    """Return whether the source of any workflow has steps that fetch from the remote."""
     return any(_FETCHES.search(text) for text in workflows)
 
 
 def workflow_texts(root: Path, workflow: str) -> Iterator[str]:
-    """A workflow and, if it uses others of its repository or local actions, all that could be meant."""
+    """Yield a workflow's source and, if it may use local workflows or actions, all YAML files under `.github`."""
     yield workflow
     if "./" in workflow:
         for pattern in (".github/**/*.yml", ".github/**/*.yaml"):
@@ -103,76 +108,84 @@ def append_history(
     more: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     steps_fetch: bool = False,
 ) -> Added | None:
-    """Adds what belongs to `commit` to the tar file of its tree; with `everything`, all branches and tags as well.
+    """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
-    Steps that fetch need everything: the remote does not have what was never pushed, and there may be no remote.
-    Of a work tree its files go along as they lie. `ref` is the branch or tag that the commit is on, empty for none, and
-    by default the one that is checked out; `origin` is the URL of the remote, by default that of the repository.
-    `more` may add to the tar file what it finds in the tree, with the environment in which git sees its objects.
-    Returns None where there is nothing to add: outside of git, and for a folder in a repository. Raises UserError.
+    Steps that fetch need the full history, because the remote may lack unpushed commits or may not exist. For a work
+    tree, uncommitted changes are included.
+
+    `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
+    remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
+    recorded tree and the environment in which git can find its objects.
+
+    Return None outside git and for a subdirectory of a repository. Raise UserError on failure.
     """
     if _try(repository, "rev-parse", "--show-prefix"):
         return None
-    found = _try(repository, "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
+    commit_id = _try(repository, "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
     branch = _try(repository, "symbolic-ref", "--quiet", "HEAD")
-    if not found:
+    if not commit_id:
         if commit != "HEAD" or not branch:
             return None
         _append(tar, HistoryFacts("", branch, origin or _origin(repository), {}, ()), None)
         return Added(has_files=False)
-    ref = (branch or _exact_tag(repository, found)) if ref is None else ref
+    ref = (branch or _exact_tag(repository, commit_id)) if ref is None else ref
     refs = {**(_branches_and_tags(repository) if everything else {})}
     if ref:
-        refs[ref] = _try(repository, "rev-parse", "--verify", "--quiet", ref) if ref.startswith("refs/tags/") else found
-    with tempfile.TemporaryDirectory(prefix="objects-", dir=tar.parent) as aside, TemporaryFile(dir=aside) as pack:
-        recorder = Recorder(Path(aside))
+        refs[ref] = (
+            _try(repository, "rev-parse", "--verify", "--quiet", ref) if ref.startswith("refs/tags/") else commit_id
+        )
+    with (
+        tempfile.TemporaryDirectory(prefix="objects-", dir=tar.parent) as staging_dir,
+        TemporaryFile(dir=staging_dir) as pack,
+    ):
+        recorder = Recorder(Path(staging_dir))
         if _try(repository, "rev-parse", "--is-inside-work-tree") == "true":
-            tree = recorder.record(repository, found)
+            tree = recorder.record(repository, commit_id)
         else:
-            tree = recorder.committed(repository, found)
+            tree = recorder.committed(repository, commit_id)
         refs |= dict(_refs_of(tree, OURS, everything))
         if steps_fetch:
-            refs[f"{OURS}{REMOTE}"] = _newest_pushed(repository, found)
+            refs[f"{OURS}{REMOTE}"] = _newest_pushed(repository, commit_id)
         shallow = _pack_objects(tree, refs.values(), everything, recorder.environment, pack)
-        _append(tar, HistoryFacts(found, ref, origin or _origin(repository), refs, shallow), pack)
+        _append(tar, HistoryFacts(commit_id, ref, origin or _origin(repository), refs, shallow), pack)
         more(tar, tree, recorder.environment)
     return Added(True, tuple(recorder.left_out))
 
 
 def _newest_pushed(repository: Path, commit: str) -> str:
-    """The commit itself, or the newest one before it that the remote has; the commit where there is no remote."""
+    """Return `commit` or its newest ancestor that the remote has. Return `commit` if there is no remote."""
     if not _try(repository, "for-each-ref", "--count=1", "refs/remotes/origin/"):
         return commit
-    listed = _git(repository, "rev-list", "--boundary", commit, "--not", "--remotes=origin").split()
-    return next((line[1:] for line in reversed(listed) if line.startswith("-")), commit)
+    output = _git(repository, "rev-list", "--boundary", commit, "--not", "--remotes=origin").split()
+    return next((line[1:] for line in reversed(output) if line.startswith("-")), commit)
 
 
-def _refs_of(tree: WorkTree, prefix: str, everything: bool) -> Iterator[tuple[str, str]]:
-    """The names under which a checkout finds the files of a work tree, and the repositories in it."""
+def _refs_of(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:
+    """Yield the refs through which a checkout finds the files of a work tree and its submodules."""
     yield f"{prefix}{FILES}", tree.files
     for number, module in tree.modules.items():
-        inside = f"{prefix}{MODULES}{number}/"
-        yield f"{inside}{COMMIT}", module.commit
-        for name, id_ in _branches_and_tags(module.folder).items() if everything else ():
-            yield f"{inside}{name}", id_
-        yield from _refs_of(module, inside, everything)
+        module_prefix = f"{prefix}{MODULES}{number}/"
+        yield f"{module_prefix}{COMMIT}", module.commit
+        for name, id_ in _branches_and_tags(module.folder).items() if full_history else ():
+            yield f"{module_prefix}{name}", id_
+        yield from _refs_of(module, module_prefix, full_history)
 
 
 def _pack_objects(
-    tree: WorkTree, tips: Iterable[str], everything: bool, environment: Mapping[str, str], pack: IO[bytes]
+    tree: WorkTree, tips: Iterable[str], full_history: bool, environment: Mapping[str, str], pack: IO[bytes]
 ) -> tuple[str, ...]:
-    """Packs the tips with all their files, and with `everything` all that was before them. Returns where it ends."""
-    wanted = sorted({tree.commit, *tips})
-    if everything:
-        shallow = sorted({commit for each in _all(tree) for commit in _shallow(each.folder)})
-        stdin = "".join(f"{line}\n" for line in (*(f"--shallow {commit}" for commit in shallow), *wanted))
+    """Pack the tips and their files, and with `full_history` their ancestors. Return the shallow boundary."""
+    revisions = sorted({tree.commit, *tips})
+    if full_history:
+        shallow = sorted({commit for module in _all(tree) for commit in _shallow(module.folder)})
+        stdin = "".join(f"{line}\n" for line in (*(f"--shallow {commit}" for commit in shallow), *revisions))
         _git(tree.folder, "pack-objects", "--revs", "--stdout", "--quiet", stdin=stdin, out=pack, env=environment)
         return tuple(shallow)
-    lines = "".join(f"{tip}\n" for tip in wanted)
+    lines = "".join(f"{tip}\n" for tip in revisions)
     objects = _git(tree.folder, "rev-list", "--objects", "--no-walk", "--stdin", stdin=lines, env=environment)
-    # A tag that names a commit is none of its objects.
+    # Add the tips explicitly, because annotated tags are not among a commit's objects.
     _git(tree.folder, "pack-objects", "--stdout", "--quiet", stdin=objects + lines, out=pack, env=environment)
-    commits = "".join(f"{each.commit}\n" for each in _all(tree))
+    commits = "".join(f"{module.commit}\n" for module in _all(tree))
     parents = _git(tree.folder, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
     return tuple(sorted(line.split()[0] for line in parents.splitlines() if " " in line))
 
@@ -184,41 +197,42 @@ def _all(tree: WorkTree) -> Iterator[WorkTree]:
 
 
 def _shallow(repository: Path) -> list[str]:
-    """The commits whose parents are not in the repository itself."""
+    """Return the commits whose parents the repository does not have."""
     file = Path(_git(repository, "rev-parse", "--path-format=absolute", "--git-path", "shallow").removesuffix("\n"))
     return file.read_text().split() if file.exists() else []
 
 
-def find_ref(repository: Path, wanted: str) -> tuple[str, str]:
-    """The full name of a branch, a tag or a ref, and its commit; without a name those of HEAD. Raises UserError.
+def find_ref(repository: Path, requested: str) -> tuple[str, str]:
+    """Return the full name and commit of a branch, tag or ref, or of HEAD if `requested` is empty.
 
-    What a clone has of its remote counts as a branch, and a commit has no name.
+    A remote-tracking branch is treated as a branch, and a commit ID has an empty name. Raise UserError if there is no
+    match.
     """
-    wanted = wanted or _try(repository, "symbolic-ref", "--quiet", "HEAD") or "HEAD"
-    branch, tag = f"refs/heads/{wanted}", f"refs/tags/{wanted}"
-    places = {wanted: wanted if wanted.startswith("refs/") else ""}
-    if not wanted.startswith("refs/"):
-        places = {branch: branch, f"refs/remotes/origin/{wanted}": branch, tag: tag, **places}
-    for place, name in places.items():
-        if commit := _try(repository, "rev-parse", "--verify", "--quiet", f"{place}^{{commit}}"):
+    requested = requested or _try(repository, "symbolic-ref", "--quiet", "HEAD") or "HEAD"
+    branch, tag = f"refs/heads/{requested}", f"refs/tags/{requested}"
+    candidates = {requested: requested if requested.startswith("refs/") else ""}
+    if not requested.startswith("refs/"):
+        candidates = {branch: branch, f"refs/remotes/origin/{requested}": branch, tag: tag, **candidates}
+    for revision, name in candidates.items():
+        if commit := _try(repository, "rev-parse", "--verify", "--quiet", f"{revision}^{{commit}}"):
             return name, commit
-    raise UserError(f"A branch or tag with the name '{wanted}' could not be found")
+    raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
 def read_facts(data: bytes) -> HistoryFacts:
-    """The facts as they were appended."""
+    """Parse the `facts` entry of a tar file."""
     fields: dict[str, Any] = json.loads(data)
     fields["shallow"] = tuple(fields["shallow"])
     return HistoryFacts(**fields)
 
 
 def _append(tar: Path, facts: HistoryFacts, pack: IO[bytes] | None) -> None:
-    """Adds the two entries; there is no pack where nothing was committed yet."""
+    """Append the `facts` and `pack` entries. A repository without commits has no pack."""
     size = pack.seek(0, os.SEEK_END) if pack else 0
     if size > HISTORY_BYTES_MAX:
         raise UserError(
-            f"the repository's history has {size} bytes; the limit is {HISTORY_BYTES_MAX}",
-            "let the workflow check out with fetch-depth 1",
+            f"the repository's history is {size} bytes, which exceeds the limit of {HISTORY_BYTES_MAX}",
+            "use fetch-depth 1 in the workflow's checkout step",
         )
     text = json.dumps(asdict(facts), sort_keys=True).encode()
     with tarfile.open(tar, "a", format=tarfile.PAX_FORMAT) as archive:
@@ -231,10 +245,10 @@ def _append(tar: Path, facts: HistoryFacts, pack: IO[bytes] | None) -> None:
 
 
 def _branches_and_tags(repository: Path) -> dict[str, str]:
-    """The branches and tags of the remote; branches that are only here are added, as if they had been pushed."""
+    """Return the remote's branches and all tags. Local-only branches are included as if they had been pushed."""
     kinds = ("refs/heads", "refs/remotes/origin", "refs/tags")
-    listed = _git(repository, "for-each-ref", "--format=%(objectname) %(refname)", *kinds)
-    refs = {name: id_ for id_, name in (line.split(" ", 1) for line in listed.splitlines())}
+    output = _git(repository, "for-each-ref", "--format=%(objectname) %(refname)", *kinds)
+    refs = {name: id_ for id_, name in (line.split(" ", 1) for line in output.splitlines())}
     remote = {
         name.replace("refs/remotes/origin/", "refs/heads/"): id_
         for name, id_ in refs.items()
@@ -249,11 +263,12 @@ def _exact_tag(repository: Path, commit: str) -> str:
 
 
 def _origin(repository: Path) -> str:
-    """The remote's URL without anybody's password."""
+    """Return the remote's URL without credentials."""
     url = _try(repository, "config", "--get", "remote.origin.url")
-    if by_ssh := _BY_SSH.fullmatch(url):
-        # Jobs have a token and not the user's keys. What has no dot is an alias of the user's ~/.ssh/config.
-        return f"https://{by_ssh[1]}/{by_ssh[2]}"
+    if ssh_match := _BY_SSH.fullmatch(url):
+        # Jobs have a token but not the user's SSH keys. A host without a dot is an alias in ~/.ssh/config, and does not
+        # match.
+        return f"https://{ssh_match[1]}/{ssh_match[2]}"
     if "://" not in url:
         is_path = url and ":" not in url.partition("/")[0]
         return str((repository / url).resolve()) if is_path else url
@@ -266,7 +281,7 @@ def _origin(repository: Path) -> str:
 
 
 def _try(repository: Path, *arguments: str) -> str:
-    """Runs git and returns its answer, empty if it has none."""
+    """Run git and return its output, or an empty string if it fails."""
     return ask_git(repository, _AS_IT_IS, *arguments, timeout_s=GIT_S_MAX)
 
 
@@ -276,4 +291,6 @@ def _git(
     try:
         return run_git(repository, _AS_IT_IS, *arguments, timeout_s=GIT_S_MAX, stdin=stdin, out=out, environment=env)
     except GitFailed as error:
-        raise UserError(f"git cannot tell of {repository}: {error}", "try `git fsck` there") from None
+        raise UserError(
+            f"cannot read the git repository {repository}: {error}", "run `git fsck` in that directory for details"
+        ) from None

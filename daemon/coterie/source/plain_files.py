@@ -1,4 +1,4 @@
-"""Adds the files of a recorded tree to its tar file, out of git's own objects: those lie together, as files do not."""
+"""Adds a recorded tree's files to its tar file. They are read from git's object store, which has better locality."""
 
 import os
 import tarfile
@@ -15,11 +15,13 @@ _SYMLINK: Final = "120000"
 _EXECUTABLE: Final = "100755"
 _MODULE: Final = "160000"
 _CONVERTED: Final = (LARGE_FILES, ":(attr:eol=crlf)")
-"""The files that git writes otherwise than it keeps them."""
+"""Pathspecs for files whose content in the work tree differs from the stored blob."""
 
 
 class _File(NamedTuple):
-    """A file or symlink by its path in the outermost tree; `disk` is where it lies, if git has it otherwise."""
+    """A file or symlink, named by its path in the top-level tree. `disk_path` is set if git's blob has other
+    content.
+    """
 
     name: str
     mode: str
@@ -28,17 +30,17 @@ class _File(NamedTuple):
 
 
 def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -> None:
-    """Adds all files of the tree, and symlinks that stay inside, as `pack_source` would. Raises UserError.
+    """Add the tree's files, and the symlinks that stay inside it, as `pack_source` would. Raise UserError on failure.
 
-    `environment` lets git see the objects.
+    `environment` lets git find the objects.
     """
     files = sorted(_files(tree, environment, ""), key=lambda file: os.fsencode(file.name))
     if len(files) > FILES_MAX:
         raise refuse_files(tree.folder, FILES_MAX, [file.name for file in files])
     sizes: dict[str, int] = {}
     with TemporaryFile(dir=out.parent) as blobs, tarfile.open(out, "a", format=tarfile.PAX_FORMAT) as archive:
-        wanted = "".join(f"{file.id}\n" for file in files)
-        ask_work_tree(tree.folder, environment, "cat-file", "--batch", "--buffer", stdin=wanted, out=blobs)
+        object_ids = "".join(f"{file.id}\n" for file in files)
+        ask_work_tree(tree.folder, environment, "cat-file", "--batch", "--buffer", stdin=object_ids, out=blobs)
         blobs.seek(0)
         for file in files:
             size = int(blobs.readline().split()[2])
@@ -49,23 +51,23 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
         raise refuse_bytes(tree.folder, BYTES_MAX, sizes)
 
 
-def _files(tree: WorkTree, environment: Mapping[str, str], within: str) -> Iterator[_File]:
+def _files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> Iterator[_File]:
     converted = {*ask_work_tree(tree.folder, environment, "ls-files", "-z", *_CONVERTED).split("\0")}
     number = 0
     for entry in ask_work_tree(tree.folder, environment, "ls-tree", "-r", "-z", tree.files).split("\0")[:-1]:
-        facts, _, name = entry.partition("\t")
-        mode, _, id_ = facts.split()
+        metadata, _, name = entry.partition("\t")
+        mode, _, id_ = metadata.split()
         if mode != _MODULE:
-            disk = tree.folder / name
-            yield _File(within + name, mode, id_, disk if name in converted and disk.is_file() else None)
+            disk_path = tree.folder / name
+            yield _File(prefix + name, mode, id_, disk_path if name in converted and disk_path.is_file() else None)
             continue
         if module := tree.modules.get(number):
-            yield from _files(module, environment, f"{within}{name}/")
+            yield from _files(module, environment, f"{prefix}{name}/")
         number += 1
 
 
 def _add(archive: tarfile.TarFile, file: _File, size: int, blobs: IO[bytes]) -> int:
-    """Adds a file, whose content is next in `blobs`, and returns its size."""
+    """Add a file whose content is at the current position of `blobs`, and return its size."""
     info = tarfile.TarInfo(file.name)
     if file.mode == _SYMLINK:
         info.type, info.linkname, info.mode = tarfile.SYMTYPE, os.fsdecode(blobs.read(size)), 0o777

@@ -1,4 +1,4 @@
-"""Packs source trees as tar files: the same tree gives the same bytes. `unpacking.py` reads them."""
+"""Packs source trees into reproducible tar files. `extraction.py` reads them."""
 
 import os
 import stat
@@ -18,12 +18,12 @@ from coterie_protocols.errors import UserError
 Mode = Literal["w", "a"]
 _NONE: Final[Mapping[str, int]] = {}
 _ENVIRONMENT: Final = "pyvenv.cfg"
-"""The file that each virtual environment of Python has at its top."""
+"""The file at the root of every Python virtual environment."""
 
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """The content of a tar file; `left_out` are symlinks that leave the tree, special files and unreadable ones."""
+    """A summary of a tar file. `skipped` lists symlinks that escape the tree, special files and unreadable files."""
 
     files: int
     bytes: int
@@ -31,37 +31,44 @@ class Packed:
 
 
 def pack_for_run(root: Path, out: Path, workflows: str, for_others: bool) -> tuple[str, ...]:
-    """Writes the tree at `root` and what git knows of it to the new tar file `out`, and returns what was left out.
+    """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
-    `workflows` are the texts of the run. What git has is packed once, as git has it; with `for_others` once more as
-    plain files, which is all that members of older releases look for, and where actions are named `$/path`.
-    Raises UserError.
+    `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. With
+    `for_others`, or if actions are referenced as `$/path`, it is also stored as plain files, the only form that older
+    releases read. Raise UserError on failure.
     """
-    texts = [*workflow_texts(root, workflows)]
-    steps_fetch = do_fetch(texts)
-    everything = steps_fetch or wants_all(texts)
+    sources = [*workflow_texts(root, workflows)]
+    steps_fetch = do_fetch(sources)
+    full_history = steps_fetch or wants_all(sources)
     if for_others or _names_own_actions(root, workflows):
-        added = append_history(out, root, everything, more=add_plain_files, steps_fetch=steps_fetch)
+        history = append_history(out, root, full_history, more=add_plain_files, steps_fetch=steps_fetch)
     else:
-        added = append_history(out, root, everything, steps_fetch=steps_fetch)
-        if added and added.has_files and "lfs" in workflows:
-            large = git_or_none(root, "ls-files", "-z", LARGE_FILES) or ""
-            _pack(root, (name for name in large.split("\0") if (root / name).is_file()), out, FILES_MAX, BYTES_MAX, "a")
-    if added is None or not added.has_files:
+        history = append_history(out, root, full_history, steps_fetch=steps_fetch)
+        if history and history.has_files and "lfs" in workflows:
+            lfs_files = git_or_none(root, "ls-files", "-z", LARGE_FILES) or ""
+            _pack(
+                root,
+                (name for name in lfs_files.split("\0") if (root / name).is_file()),
+                out,
+                FILES_MAX,
+                BYTES_MAX,
+                "a",
+            )
+    if history is None or not history.has_files:
         return pack_source(root, out, mode="a").left_out
-    return added.left_out
+    return history.left_out
 
 
 def _modes_in_index(root: Path) -> dict[str, int]:
-    """The modes of tracked files where the disk keeps none; empty elsewhere."""
+    """Return the modes of tracked files if the file system does not store modes, and otherwise an empty dict."""
     if ask_git(root, "config", "--type=bool", "core.fileMode") != "false":
         return {}
     entries = (entry.partition("\t") for entry in (git_or_none(root, "ls-files", "--stage", "-z") or "").split("\0"))
-    return {name: 0o755 if facts.startswith("100755") else 0o644 for facts, _, name in entries}
+    return {name: 0o755 if metadata.startswith("100755") else 0o644 for metadata, _, name in entries}
 
 
 def _names_own_actions(root: Path, workflows: str) -> bool:
-    """Does a workflow use actions as `$/path`, or one of the tree's own actions?"""
+    """Return whether a workflow, or a local action that it may use, references an action as `$/path`."""
     search = ("grep", "--untracked", "--files-with-matches", "--fixed-strings", "$/", "--", "*.yml", "*.yaml")
     return "$/" in workflows or ("./" in workflows and ask_git(root, *search) != "")
 
@@ -69,10 +76,10 @@ def _names_own_actions(root: Path, workflows: str) -> bool:
 def pack_source(
     root: Path, out: Path, files_max: int = FILES_MAX, bytes_max: int = BYTES_MAX, mode: Mode = "w"
 ) -> Packed:
-    """Writes the tree at `root` to the tar file `out`, or adds it there, without `.git`.
+    """Write or append the tree at `root`, without `.git`, to the tar file `out`.
 
-    In a git work tree: tracked files and untracked ones that are not ignored, as they are on disk now.
-    Raises UserError if the tree is too large.
+    In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Raise
+    UserError if the tree is too large.
     """
     return _pack(root, source_names(root), out, files_max, bytes_max, mode, _modes_in_index(root))
 
@@ -80,7 +87,7 @@ def pack_source(
 def pack_folder(
     root: Path, out: Path, files_max: int = FILES_MAX, bytes_max: int = BYTES_MAX, mode: Mode = "w"
 ) -> Packed:
-    """Packs all files that are there, whatever git would say of them."""
+    """Pack all files under `root`, including those that git ignores."""
     return _pack(root, _all_names(root), out, files_max, bytes_max, mode)
 
 
@@ -96,7 +103,7 @@ def _pack(
     names = sorted(unsorted, key=os.fsencode)
     if len(names) > files_max:
         raise refuse_files(root, files_max, names)
-    left_out: list[str] = []
+    skipped: list[str] = []
     sizes: dict[str, int] = {}
     total = 0
     with tarfile.open(out, mode, format=tarfile.PAX_FORMAT) as tar:
@@ -104,12 +111,12 @@ def _pack(
             try:
                 info = _entry(root, name)
             except PermissionError as error:
-                left_out.append(f"{name}: {error.strerror}")
+                skipped.append(f"{name}: {error.strerror}")
                 continue
             except FileNotFoundError:
-                continue  # it was there when the folder was listed: the draft of an editor, what a build removes
+                continue  # deleted since it was listed, such as an editor's swap file or a build product
             if info is None:
-                left_out.append(name)
+                skipped.append(name)
                 continue
             info.mode = modes.get(name, info.mode)
             sizes[name] = info.size
@@ -119,10 +126,10 @@ def _pack(
             try:
                 _add(tar, info, root / name)
             except PermissionError as error:
-                left_out.append(f"{name}: {error.strerror}")
+                skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
                 total -= sizes.pop(name)
-    return Packed(len(sizes), total, tuple(left_out))
+    return Packed(len(sizes), total, tuple(skipped))
 
 
 def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
@@ -130,17 +137,17 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
         tar.addfile(info)
         return
     with path.open("rb") as file:
-        # A file that shrank since it was measured would shift all that follows.
+        # A file that shrank after its size was read would corrupt all later entries.
         try:
             tar.addfile(info, file)
         except OSError as error:
-            raise UserError(f"{path} changed while it was packed: {error}", "submit again") from None
+            raise UserError(f"{path} changed while it was being packed: {error}", "submit again") from None
 
 
 def source_names(root: Path) -> Iterator[str]:
-    """The files of a source tree by their names: in a git work tree those that git does not ignore, elsewhere all.
+    """Yield the paths of a source tree's files. In a git work tree, skip ignored files.
 
-    But for virtual environments of Python, of which there is only the folder: they work where they were made.
+    Outside git, a Python virtual environment yields only its directory, because it cannot be relocated.
     """
     if git_or_none(root, "rev-parse", "--is-inside-work-tree") is not None:
         yield from _git_names(root, "", MODULES_DEEP_MAX)
@@ -149,24 +156,26 @@ def source_names(root: Path) -> Iterator[str]:
 
 
 def _all_names(root: Path, environments: bool = True) -> Iterator[str]:
-    closed: list[str] = []  # their names stand for what is in them
-    for folder, folders, files in os.walk(root, onerror=lambda error: closed.append(str(error.filename))):
-        folders[:] = [name for name in folders if name != ".git"]
-        if not environments and folder != str(root) and _ENVIRONMENT in files:
-            closed.append(folder)
-            folders.clear()
+    unlisted_dirs: list[str] = []  # yielded in place of their content
+    for directory, subdirectories, files in os.walk(
+        root, onerror=lambda error: unlisted_dirs.append(str(error.filename))
+    ):
+        subdirectories[:] = [name for name in subdirectories if name != ".git"]
+        if not environments and directory != str(root) and _ENVIRONMENT in files:
+            unlisted_dirs.append(directory)
+            subdirectories.clear()
             continue
-        here = Path(folder).relative_to(root).as_posix()
-        prefix = "" if here == "." else f"{here}/"
-        links = [name for name in folders if (Path(folder) / name).is_symlink()]
+        relative = Path(directory).relative_to(root).as_posix()
+        prefix = "" if relative == "." else f"{relative}/"
+        links = [name for name in subdirectories if (Path(directory) / name).is_symlink()]
         yield from (prefix + name for name in (*files, *links))
-    yield from (Path(folder).relative_to(root).as_posix() for folder in closed)
+    yield from (Path(directory).relative_to(root).as_posix() for directory in unlisted_dirs)
 
 
 def _git_names(root: Path, prefix: str, depth: int) -> Iterator[str]:
-    """Names below `root`; a submodule is a folder in git's list, and lists its own files."""
-    listed = git_or_none(root, "ls-files", "-co", "--exclude-standard", "-z")
-    for name in dict.fromkeys(each.rstrip("/") for each in (listed or "").split("\0")):
+    """Yield the paths under `root`, recursing into submodules, which git lists as directories."""
+    output = git_or_none(root, "ls-files", "-co", "--exclude-standard", "-z")
+    for name in dict.fromkeys(entry.rstrip("/") for entry in (output or "").split("\0")):
         path = root / name
         if not name or not os.path.lexists(path):
             continue

@@ -1,7 +1,7 @@
-"""Unpacks source trees, and trusts none of them.
+"""Extracts untrusted source trees.
 
-Both ends are ours, so the reader takes only what the writer (`tree.py`) makes: files, symlinks, and POSIX (pax)
-headers for long or non-ASCII names. Format: POSIX.1-2001, section "pax Interchange Format".
+The reader accepts only what the writer (`tree.py`) produces: regular files, symlinks, and pax headers for long or
+non-ASCII names. Format: POSIX.1-2001, section "pax Interchange Format".
 """
 
 import os
@@ -40,11 +40,10 @@ def unpack_source(
     checkpoint: Callable[[], None] = lambda: None,
     only: Container[str] | None = None,
 ) -> int:
-    """Unpacks the tar file, or `only` the files of these names, into the folder `dest`, and returns their number.
+    """Extract the tar file, or `only` the named files, into `dest`, and return the number of files.
 
-    Existing files are replaced.
-    Symlinks are made last, so that nothing is written through one. `checkpoint` is called before each file, and
-    may raise to stop. Raises BadMessage for whatever `pack_source` would not have written.
+    Existing files are replaced. Symlinks are created last, so that nothing is written through one. `checkpoint` is
+    called before each file and may raise to abort. Raise BadMessage for anything that `pack_source` would not write.
     """
     links: list[_Entry] = []
     count = total = 0
@@ -65,7 +64,7 @@ def unpack_source(
                 case "2":
                     links.append(entry)
                 case _:
-                    raise BadMessage(f"source tree: {entry.name!r} is neither file nor symlink")
+                    raise BadMessage(f"source tree: {entry.name!r} is not a regular file or a symlink")
     _check_links(links)
     for entry in links:
         _make_way(dest / entry.name)
@@ -73,19 +72,16 @@ def unpack_source(
     return count
 
 
-def unpack_history(tar: Path, folder: Path) -> None:
-    """Puts what git must know of the tree into the new `folder`, as `facts` and `pack`, so far as the tar has them.
-
-    Raises BadMessage.
-    """
-    found: set[str] = set()
+def unpack_history(tar: Path, directory: Path) -> None:
+    """Extract the `facts` and `pack` entries, if present, into the new `directory`. Raise BadMessage if invalid."""
+    extracted: set[str] = set()
     with tar.open("rb") as file:
         for entry in _entries(file):
-            if entry.name not in HISTORY or entry.name in found:
+            if entry.name not in HISTORY or entry.name in extracted:
                 _skip(file, entry)
                 continue
-            found.add(entry.name)
-            _unpack_file(file, folder / PurePosixPath(entry.name).name, entry)
+            extracted.add(entry.name)
+            _unpack_file(file, directory / PurePosixPath(entry.name).name, entry)
 
 
 def _skip(file: BinaryIO, entry: _Entry) -> None:
@@ -93,40 +89,40 @@ def _skip(file: BinaryIO, entry: _Entry) -> None:
 
 
 def _check_links(links: list[_Entry]) -> None:
-    taken = {entry.name for entry in links}
+    link_names = {entry.name for entry in links}
     for entry in links:
         if not stays_inside(entry.name, entry.target):
-            raise BadMessage(f"source tree: the symlink {entry.name!r} leaves the tree")
-        if any(str(parent) in taken for parent in PurePosixPath(entry.name).parents):
-            raise BadMessage(f"source tree: {entry.name!r} lies behind a symlink")
+            raise BadMessage(f"source tree: the symlink {entry.name!r} points outside the tree")
+        if any(str(parent) in link_names for parent in PurePosixPath(entry.name).parents):
+            raise BadMessage(f"source tree: a parent of {entry.name!r} is a symlink")
 
 
 def _unpack_file(file: BinaryIO, path: Path, entry: _Entry) -> None:
     _make_way(path)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
-        rest = entry.size
-        while rest:
-            chunk = file.read(min(rest, _CHUNK_BYTES))
+        remaining = entry.size
+        while remaining:
+            chunk = file.read(min(remaining, _CHUNK_BYTES))
             if not chunk:
-                raise BadMessage(f"source tree: ends inside {entry.name!r}")
+                raise BadMessage(f"source tree: unexpected end of archive in {entry.name!r}")
             out.write(chunk)
-            rest -= len(chunk)
+            remaining -= len(chunk)
         os.fchmod(out.fileno(), entry.mode | stat.S_IRUSR | stat.S_IWUSR)
     file.seek(-entry.size % _BLOCK, os.SEEK_CUR)
 
 
 def _make_way(path: Path) -> None:
-    """Folders above `path`, and nothing at it. A file where a folder must be is the archive's fault."""
+    """Create the parents of `path` and remove any file at it. Raise BadMessage if entries conflict."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.unlink(missing_ok=True)
     except (FileExistsError, NotADirectoryError, IsADirectoryError):
-        raise BadMessage(f"source tree: {path.name!r} stands where another entry does") from None
+        raise BadMessage(f"source tree: {path.name!r} conflicts with another entry") from None
 
 
 def _entries(file: BinaryIO) -> Iterator[_Entry]:
-    """The entries in order; the consumer leaves the file behind each entry's content."""
+    """Yield the entries in order. The caller must read or skip each entry's content."""
     extended: dict[str, str] = {}
     while True:
         block = file.read(_BLOCK)
@@ -144,9 +140,9 @@ def _entries(file: BinaryIO) -> Iterator[_Entry]:
 
 def _header(block: bytes, extended: dict[str, str]) -> _Entry:
     if len(block) < _BLOCK or block[257:262] != b"ustar":
-        raise BadMessage("source tree: not a tar file of this format")
+        raise BadMessage("source tree: not a ustar archive")
     if sum(block[:148]) + 8 * 32 + sum(block[156:]) != _octal(block[148:156]):
-        raise BadMessage("source tree: a header has a wrong checksum")
+        raise BadMessage("source tree: invalid header checksum")
     prefix, name = _text(block[345:500]), _text(block[:100])
     full = f"{prefix}/{name}" if prefix else name
     kind = chr(block[156])
@@ -163,28 +159,28 @@ def _header(block: bytes, extended: dict[str, str]) -> _Entry:
 
 
 def _pax(file: BinaryIO, size: int) -> dict[str, str]:
-    """The records `LENGTH KEY=VALUE\\n` of an extended header."""
+    """Read the `LENGTH KEY=VALUE\\n` records of an extended header."""
     if size > _PAX_BYTES_MAX:
         raise BadMessage("source tree: an extended header is too long")
     data = file.read(size)
     file.seek(-size % _BLOCK, os.SEEK_CUR)
-    found: dict[str, str] = {}
+    records: dict[str, str] = {}
     while data:
-        digits, blank, _ = data.partition(b" ")
+        digits, space, _ = data.partition(b" ")
         length = _decimal(digits.decode("ascii", "replace"))
         record = data[len(digits) + 1 : length - 1]
         key, equals, value = record.partition(b"=")
-        if not blank or not equals or length > len(data) or length <= len(digits) + 1:
-            raise BadMessage("source tree: a broken extended header")
-        found[key.decode("utf-8", "replace")] = os.fsdecode(value)
+        if not space or not equals or length > len(data) or length <= len(digits) + 1:
+            raise BadMessage("source tree: malformed extended header")
+        records[key.decode("utf-8", "replace")] = os.fsdecode(value)
         data = data[length:]
-    return found
+    return records
 
 
 def _check_name(name: str) -> None:
     parts = name.split("/")
     if len(os.fsencode(name)) > PATH_BYTES_MAX or "\0" in name or not set(parts).isdisjoint(("", ".", "..", ".git")):
-        raise BadMessage(f"source tree: {name[:200]!r} is not a path inside it")
+        raise BadMessage(f"source tree: invalid path {name[:200]!r}")
 
 
 def _text(field: bytes) -> str:
@@ -194,24 +190,24 @@ def _text(field: bytes) -> str:
 def _octal(field: bytes) -> int:
     digits = field.strip(b" \0")
     if not set(digits) <= set(b"01234567"):
-        raise BadMessage("source tree: a broken number in a header")
+        raise BadMessage("source tree: invalid number in a header")
     return int(digits or b"0", 8)
 
 
 def _decimal(text: str) -> int:
     if not text.isascii() or not text.isdigit() or len(text) > 15:
-        raise BadMessage("source tree: a broken number in an extended header")
+        raise BadMessage("source tree: invalid number in an extended header")
     return int(text)
 
 
 def stays_inside(name: str, target: str) -> bool:
-    """Does a symlink `name` to `target` point into its tree?
+    """Return whether a symlink at `name` with the given `target` points inside its tree.
 
-    `..` may only lead: the folders above a link are real ones, but further on a name may be a symlink itself, and
-    what `..` means behind it cannot be read from the text.
+    `..` is only allowed at the start of the target. The link's parents are real directories, but a later component may
+    be a symlink, after which `..` cannot be resolved lexically.
     """
     if not target or target.startswith("/") or "\0" in target:
         return False
     parts = target.split("/")
-    down = list(dropwhile(lambda part: part == "..", parts))
-    return ".." not in down and len(parts) - len(down) < len(PurePosixPath(name).parts)
+    descent = list(dropwhile(lambda part: part == "..", parts))
+    return ".." not in descent and len(parts) - len(descent) < len(PurePosixPath(name).parts)

@@ -1,6 +1,6 @@
-"""Records what lies in a work tree as a tree of git's own: with what was not committed, and with its submodules.
+"""Records a work tree, including uncommitted changes and submodules, as a git tree object.
 
-The repository stays as it is: the index is a copy, and new objects go into a folder aside.
+The repository is not modified: the index is copied, and new objects are written to a staging directory.
 """
 
 import os
@@ -19,18 +19,17 @@ FILES_MAX: Final = 200_000
 BYTES_MAX: Final = 4 * 1024**3
 MODULES_DEEP_MAX: Final = 8
 LARGEST: Final = 3
-"""The files that are named where there are too many bytes."""
+"""The number of files to list in the error for a tree that is too large."""
 GIT_S_MAX: Final = 300.0
 _LINK: Final = "160000"
-"""The mode of a repository within another one, in git's lists."""
+"""The mode of a submodule in git's listings."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkTree:
-    """A repository as it lies there: `files` is the id of a tree, `commit` that of its HEAD.
+    """A snapshot of a repository. `files` is the ID of a tree object, and `commit` is the ID of HEAD.
 
-    `modules` are the repositories in it, by their places among all that git lists there: those that are not checked
-    out are missing.
+    `modules` holds the checked-out submodules, keyed by their index among all gitlinks.
     """
 
     folder: Path
@@ -40,128 +39,134 @@ class WorkTree:
 
 
 class Recorder:
-    """Records work trees. `left_out` says what is missing, and why."""
+    """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons."""
 
-    def __init__(self, aside: Path) -> None:
-        self._aside = aside
+    def __init__(self, staging_dir: Path) -> None:
+        self._aside = staging_dir
         self._stores: list[str] = []
         self._bytes = self._files = self._indexes = 0
         self.left_out: list[str] = []
 
     @property
     def environment(self) -> dict[str, str]:
-        """Lets git see all objects that the work trees are made of."""
+        """The environment variables that let git find all objects of the recorded trees."""
         quoted = (store.replace("\\", "\\\\").replace('"', '\\"') for store in self._stores)
         stores = ":".join(f'"{store}"' for store in quoted)
         return {"GIT_OBJECT_DIRECTORY": str(self._aside), "GIT_ALTERNATE_OBJECT_DIRECTORIES": stores}
 
-    def record(self, folder: Path, commit: str, within: str = "", deep_max: int = MODULES_DEEP_MAX) -> WorkTree:
-        """Records the work tree `folder`; `within` is its path in the outermost one. Raises UserError."""
-        self._stores.append(_path(folder, "objects"))
+    def record(self, directory: Path, commit: str, prefix: str = "", depth_max: int = MODULES_DEEP_MAX) -> WorkTree:
+        """Record the work tree in `directory`, whose path in the top-level tree is `prefix`. Raise UserError on
+        failure.
+        """
+        self._stores.append(_path(directory, "objects"))
         self._indexes += 1
         index = self._aside / f"index-{self._indexes}"
-        if os.path.exists(own := _path(folder, "index")):
-            shutil.copyfile(own, index)
+        if os.path.exists(real_index := _path(directory, "index")):
+            shutil.copyfile(real_index, index)
         environment = {**self.environment, "GIT_INDEX_FILE": str(index)}
-        names = "".join(f"{name}\0" for name in self._changed(folder, environment, within))
-        # Files that lie there for a job to read once need no good compression.
+        names = "".join(f"{name}\0" for name in self._changed(directory, environment, prefix))
+        # A job reads these objects only once, so use the fastest compression.
         update = ("-c", "core.looseCompression=1", "update-index", "--add", "--remove", "--replace", "-z", "--stdin")
-        ask_work_tree(folder, environment, *update, stdin=names)
-        files = ask_work_tree(folder, environment, "write-tree", "--missing-ok").strip()
-        modules = dict(self._modules(folder, environment, within, deep_max)) if deep_max else {}
-        return WorkTree(folder, commit, files, modules)
+        ask_work_tree(directory, environment, *update, stdin=names)
+        files = ask_work_tree(directory, environment, "write-tree", "--missing-ok").strip()
+        modules = dict(self._modules(directory, environment, prefix, depth_max)) if depth_max else {}
+        return WorkTree(directory, commit, files, modules)
 
     def committed(self, repository: Path, commit: str) -> WorkTree:
-        """Records a commit of a repository without a work tree. Raises UserError."""
+        """Record a commit of a bare repository. Raise UserError on failure."""
         self._stores.append(_path(repository, "objects"))
         return WorkTree(
             repository, commit, ask_work_tree(repository, {}, "rev-parse", f"{commit}^{{tree}}").strip(), {}
         )
 
-    def _changed(self, folder: Path, environment: Mapping[str, str], within: str) -> Iterator[str]:
-        """Lists what differs from the index, without what cannot be read: of that the index has the last word."""
-        changed = ask_work_tree(folder, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z")
-        new = ask_work_tree(folder, environment, "ls-files", "--others", "--exclude-standard", "-z")
+    def _changed(self, directory: Path, environment: Mapping[str, str], prefix: str) -> Iterator[str]:
+        """Yield the paths that differ from the index. Unreadable paths are skipped, so their indexed version is
+        used.
+        """
+        changed = ask_work_tree(directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z")
+        untracked = ask_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
         sizes: dict[str, int] = {}
-        for name in dict.fromkeys(each.rstrip("/") for each in (changed + new).split("\0") if each):
-            why, size = _look(folder / name)
-            if why:
-                self.left_out.append(f"{within}{name}: {why}")
+        for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
+            reason, size = _look(directory / name)
+            if reason:
+                self.left_out.append(f"{prefix}{name}: {reason}")
                 continue
-            sizes[f"{within}{name}"] = size
+            sizes[f"{prefix}{name}"] = size
             yield name
         self._files += len(sizes)
         self._bytes += sum(sizes.values())
         if self._files > FILES_MAX:
-            raise refuse_files(folder, FILES_MAX, sizes)
+            raise refuse_files(directory, FILES_MAX, sizes)
         if self._bytes > BYTES_MAX:
-            raise refuse_bytes(folder, BYTES_MAX, sizes)
+            raise refuse_bytes(directory, BYTES_MAX, sizes)
 
     def _modules(
-        self, folder: Path, environment: Mapping[str, str], within: str, deep_max: int
+        self, directory: Path, environment: Mapping[str, str], prefix: str, depth_max: int
     ) -> Iterator[tuple[int, WorkTree]]:
-        for number, name in enumerate(links_in(ask_work_tree(folder, environment, "ls-files", "--stage", "-z"))):
-            module = folder / name
+        for number, name in enumerate(links_in(ask_work_tree(directory, environment, "ls-files", "--stage", "-z"))):
+            module = directory / name
             commit = _head(module) if (module / ".git").exists() else ""
             if commit:
-                yield number, self.record(module, commit, f"{within}{name}/", deep_max - 1)
+                yield number, self.record(module, commit, f"{prefix}{name}/", depth_max - 1)
 
 
 def refuse_files(root: Path, files_max: int, names: Iterable[str]) -> UserError:
-    """Names the folder with most of them."""
-    folder, count = Counter(name.partition("/")[0] for name in names).most_common(1)[0]
+    """Return the error for too many files, naming the top-level directory that has the most."""
+    directory, count = Counter(name.partition("/")[0] for name in names).most_common(1)[0]
     return UserError(
-        f"{root}: more than {files_max} files, {count} of them in {folder}",
-        "ignore what the run does not need in .gitignore",
+        f"{root}: more than {files_max} files, {count} of them in {directory}",
+        "add the files that the run does not need to .gitignore",
     )
 
 
 def refuse_bytes(root: Path, bytes_max: int, sizes: Mapping[str, int]) -> UserError:
-    """Names the largest of the files."""
+    """Return the error for too many bytes, naming the largest files."""
     largest = sorted(sizes, key=lambda name: -sizes[name])[:LARGEST]
-    told = ", ".join(f"{name} has {sizes[name]}" for name in largest)
-    return UserError(f"{root}: more than {bytes_max} bytes: {told}", "ignore large files in .gitignore")
+    details = ", ".join(f"{name} ({sizes[name]} bytes)" for name in largest)
+    return UserError(f"{root}: more than {bytes_max} bytes; largest files: {details}", "add large files to .gitignore")
 
 
-def links_in(listed: str) -> Iterator[str]:
-    """The paths of repositories within a repository, from what `git ls-files --stage -z` prints."""
-    return (entry.partition("\t")[2] for entry in listed.split("\0") if entry.startswith(_LINK))
+def links_in(output: str) -> Iterator[str]:
+    """Yield the submodule paths from the output of `git ls-files --stage -z`."""
+    return (entry.partition("\t")[2] for entry in output.split("\0") if entry.startswith(_LINK))
 
 
 def _look(path: Path) -> tuple[str, int]:
-    """The reason why git could not take what lies there, empty if it can; and its size."""
+    """Return the reason why git cannot add `path`, or an empty string, and its size."""
     try:
-        found = path.lstat()
+        status = path.lstat()
     except (FileNotFoundError, NotADirectoryError):
-        return "", 0  # it was removed, and that is what git is to know
+        return "", 0  # deleted, which git must record too
     except OSError as error:
         return error.strerror or "", 0
-    if stat.S_ISDIR(found.st_mode):
+    if stat.S_ISDIR(status.st_mode):
         is_empty_repository = (path / ".git").exists() and not _head(path)
-        return "a repository without a commit" if is_empty_repository else "", 0
-    if stat.S_ISLNK(found.st_mode):
+        return "a repository with no commits" if is_empty_repository else "", 0
+    if stat.S_ISLNK(status.st_mode):
         return "", 0
-    if not stat.S_ISREG(found.st_mode):
-        return "neither a file nor a symbolic link", 0
-    return "" if os.access(path, os.R_OK) else "Permission denied", found.st_size
+    if not stat.S_ISREG(status.st_mode):
+        return "not a regular file or a symlink", 0
+    return "" if os.access(path, os.R_OK) else "Permission denied", status.st_size
 
 
-def _head(folder: Path) -> str:
+def _head(directory: Path) -> str:
     try:
-        return run_git(folder, "rev-parse", "--verify", "--quiet", "HEAD^{commit}", timeout_s=GIT_S_MAX).strip()
+        return run_git(directory, "rev-parse", "--verify", "--quiet", "HEAD^{commit}", timeout_s=GIT_S_MAX).strip()
     except GitFailed:
         return ""
 
 
-def _path(folder: Path, name: str) -> str:
-    return ask_work_tree(folder, {}, "rev-parse", "--path-format=absolute", "--git-path", name).removesuffix("\n")
+def _path(directory: Path, name: str) -> str:
+    return ask_work_tree(directory, {}, "rev-parse", "--path-format=absolute", "--git-path", name).removesuffix("\n")
 
 
 def ask_work_tree(
-    folder: Path, environment: Mapping[str, str], *arguments: str, stdin: str = "", out: IO[bytes] | None = None
+    directory: Path, environment: Mapping[str, str], *arguments: str, stdin: str = "", out: IO[bytes] | None = None
 ) -> str:
-    """Returns what git answers, unless that goes to `out`. Raises UserError."""
+    """Run git and return its output, or write it to `out`. Raise UserError on failure."""
     try:
-        return run_git(folder, *arguments, timeout_s=GIT_S_MAX, stdin=stdin, out=out, environment=environment)
+        return run_git(directory, *arguments, timeout_s=GIT_S_MAX, stdin=stdin, out=out, environment=environment)
     except GitFailed as error:
-        raise UserError(f"git cannot tell what lies in {folder}: {error}", "try `git status` there") from None
+        raise UserError(
+            f"cannot read the git work tree {directory}: {error}", "run `git status` in that directory for details"
+        ) from None

@@ -1,1 +1,1 @@
-"""Keeps the events of the clock, and what is known of peers, in one SQLite file. Judges no event."""
+"""Stores the clock's events and the address book in one SQLite file. Does not validate events."""

@@ -1,18 +1,19 @@
-"""Which stored events somebody's frontier covers, in time that grows with authors and not with history.
+"""Computes which stored events a peer's frontier covers, in time proportional to the authors, not the history.
 
-A frontier names one event per author. Who holds an event holds its whole chain of `prev`, and of a forked author
-perhaps no more than that; so an event is covered exactly if it lies on the chain of the named one. Where the named
-event is not held here:
+A frontier names one event per author. A peer that has an event has its whole `prev` chain, but for a forked author
+possibly nothing else. So an event is covered exactly if it is on the chain of the named event. If the named event is
+not stored locally, there are two cases:
 
-- it lies beyond all that we hold of the author: the asker is ahead, and everything counts as covered. (Should it
-  be ahead on another branch, it serves that branch to us, and from then on the first rule holds.)
-- we hold the author as far as that or further: the asker is on a branch that we lack, or lost its way, and
-  nothing counts as covered.
+- Its `seq` is higher than any stored for that author. The requester is ahead, and all events are treated as covered. If
+  it is ahead on another branch, it will send that branch, after which the main rule applies.
+- Its `seq` is not higher. The requester is on a branch that is missing locally, or has diverged, and no event is
+  treated as covered.
 
-So two peers that pull from each other in turn hold the union of both after three pulls, forks and lost tails
-included; and each later pull repeats of a forked author only the branches that the asker's frontier can't name.
+Two peers that pull from each other alternately therefore have the union of their events after three pulls, including
+forks and lost tails. Later pulls resend only the branches of a forked author that the requester's frontier cannot name.
 
-A frontier names authors in short. Where several look alike, it can't tell that the asker is ahead of one of them.
+Frontiers use abbreviated author IDs. If several authors share an abbreviation, the requester is never assumed to be
+ahead of any of them.
 """
 
 from collections import Counter
@@ -25,7 +26,7 @@ from coterie_protocols.identity import PeerId
 
 @dataclass(frozen=True, slots=True)
 class EventPlace:
-    """The place of a stored event: its chain, its position, its seq."""
+    """The location of a stored event: its chain, its position in the table, and its sequence number."""
 
     chain: int
     position: int
@@ -34,7 +35,7 @@ class EventPlace:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """A branch of an author's log: where it leaves another branch (None: nowhere), and its last event."""
+    """A branch of an author's log: the event that it forks from (None if it does not fork), and its last event."""
 
     author: PeerId
     base: EventPlace | None
@@ -44,38 +45,44 @@ class Chain:
 def covered(
     chains: Mapping[int, Chain], have: ShortFrontier, find: Callable[[ShortTip], EventPlace | None]
 ) -> dict[int, int]:
-    """For every chain that `have` covers in part, the position of the last covered event.
+    """Return the position of the last covered event in each chain that `have` covers at least in part.
 
-    `find` tells where a tip's event is stored.
+    `find` returns the location of a tip's event.
     """
     ends: dict[int, int] = {}
-    of_author: dict[bytes, list[Chain]] = {}
+    chains_by_author: dict[bytes, list[Chain]] = {}
     for chain in chains.values():
-        of_author.setdefault(short_author(chain.author), []).append(chain)
-    named = Counter(tip.author for tip in have)
+        chains_by_author.setdefault(short_author(chain.author), []).append(chain)
+    tip_counts = Counter(tip.author for tip in have)
     for tip in have:
-        branches = of_author.get(tip.author, [])
-        place = find(tip) if branches else None
-        if place is not None and place.seq == tip.seq and short_author(chains[place.chain].author) == tip.author:
-            _follow(chains, place, ends)
-        elif named[tip.author] == 1 and _is_beyond(tip, branches):
+        branches = chains_by_author.get(tip.author, [])
+        location = find(tip) if branches else None
+        if (
+            location is not None
+            and location.seq == tip.seq
+            and short_author(chains[location.chain].author) == tip.author
+        ):
+            _follow(chains, location, ends)
+        elif tip_counts[tip.author] == 1 and _is_beyond(tip, branches):
             ends.update((chain.last.chain, chain.last.position) for chain in branches)
     return ends
 
 
 def _is_beyond(tip: ShortTip, branches: Sequence[Chain]) -> bool:
-    """Does it lie beyond all that we hold of its author? Nobody knows if `branches` are those of several."""
+    """Return whether `tip` is ahead of all stored events of its author. False if `branches` has several authors."""
     return len({chain.author for chain in branches}) == 1 and all(chain.last.seq < tip.seq for chain in branches)
 
 
 def wanted(chains: Iterable[Chain], ends: Mapping[int, int], after: int) -> list[tuple[int, int]]:
-    """(chain, position after which its events are wanted) of the chains that have any beyond `after`."""
+    """Return (chain, position to read after) for each chain that has uncovered events beyond `after`."""
     starts = ((chain.last, max(after, ends.get(chain.last.chain, 0))) for chain in chains)
     return [(last.chain, start) for last, start in starts if last.position > start]
 
 
-def _follow(chains: Mapping[int, Chain], place: EventPlace, ends: dict[int, int]) -> None:
-    at: EventPlace | None = place
-    while at is not None and ends.get(at.chain, 0) < at.position:  # else another tip led here, and on from here
-        ends[at.chain] = at.position
-        at = chains[at.chain].base
+def _follow(chains: Mapping[int, Chain], location: EventPlace, ends: dict[int, int]) -> None:
+    current: EventPlace | None = location
+    while (
+        current is not None and ends.get(current.chain, 0) < current.position
+    ):  # stop where another tip's walk has been
+        ends[current.chain] = current.position
+        current = chains[current.chain].base

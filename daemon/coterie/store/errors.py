@@ -1,4 +1,4 @@
-"""The faults of a database file, described to the person who can mend them."""
+"""Translates SQLite and file errors into messages with hints for the operator."""
 
 import sqlite3
 from collections.abc import Generator
@@ -11,7 +11,7 @@ _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/resc
 
 
 class StoreFailed(UserError):
-    """The database cannot be read or written; what was being written is undone whole."""
+    """The database cannot be read or written. Any write in progress was rolled back completely."""
 
     code = "store-failed"
     exit_code = 74
@@ -19,7 +19,9 @@ class StoreFailed(UserError):
 
 @contextmanager
 def failures_of(path: Path) -> Generator[None, None, None]:
-    """Turns what the disk, the file or another program did into `StoreFailed`; our own mistakes pass unchanged."""
+    """Convert errors caused by the disk, the file or another program to StoreFailed. Let programming errors
+    propagate.
+    """
     try:
         yield
     except sqlite3.Error as error:
@@ -29,63 +31,65 @@ def failures_of(path: Path) -> Generator[None, None, None]:
         raise failure from error
     except OSError as error:
         raise StoreFailed(
-            f"{path} cannot be opened: {error.strerror}",
-            f"check that {path.parent} exists, that the daemon's user may write there, and that the disk has room",
+            f"cannot open {path}: {error.strerror}",
+            f"check that {path.parent} exists and is writable by the daemon's user, and that the disk is not full",
         ) from error
 
 
-def damaged(path: Path, what: str) -> StoreFailed:
-    """The failure of a file whose content is not what was written."""
+def damaged(path: Path, detail: str) -> StoreFailed:
+    """Return the error for a corrupt database file."""
     return StoreFailed(
-        f"{path} is damaged or no database: {what}",
+        f"{path} is corrupt or not a database: {detail}",
         f"stop the daemon, move {path.name}, {path.name}-wal and {path.name}-shm out of {path.parent}, restore a "
-        "backup if there is one, and start again: the other peers still have the events and send them",
+        "backup if you have one, and restart; the other peers will resend the events",
     )
 
 
 def _from_sqlite(path: Path, error: sqlite3.Error) -> StoreFailed | None:
     if is_damage(error):
         return damaged(path, str(error))
-    told = explained(str(path), error, "only the daemon")
-    return None if told is None else StoreFailed(*told)
+    explanation = explained(str(path), error, "only the daemon")
+    return None if explanation is None else StoreFailed(*explanation)
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Is the file's content not what was written?"""
+    """Return whether an error means that the file is corrupt."""
     return _primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def explained(place: str, error: sqlite3.Error, owner: str) -> tuple[str, str] | None:
-    """What the disk or another program did to a database file, and the way out; None for a mistake of ours.
+def explained(location: str, error: sqlite3.Error, owner: str) -> tuple[str, str] | None:
+    """Return a message and a hint for an error caused by the disk or another program, or None for a programming error.
 
-    `owner` may write the file, and nobody else.
+    `owner` describes the only process that may write the file.
     """
     match _primary_code(error):
         case sqlite3.SQLITE_FULL:
             return (
-                f"no room is left for {place}",
-                "free space on its file system; nothing was half written, so then simply go on",
+                f"no disk space left for {location}",
+                "free some space on its file system and continue; no partial data was written",
             )
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM | sqlite3.SQLITE_CANTOPEN:
             return (
-                f"{place} cannot be opened or written ({error.sqlite_errorname})",
-                "give the user who runs this write access to it and to its folder, and check that the file system is "
-                "not mounted read-only",
+                f"cannot open or write {location} ({error.sqlite_errorname})",
+                (
+                    "give the current user write access to the file and its directory, and check that the file "
+                    "system is not mounted read-only"
+                ),
             )
         case sqlite3.SQLITE_IOERR:
             return (
-                f"the disk failed while {place} was in use ({error.sqlite_errorname})",
-                "check the disk, its free space and any quota or file size limit; nothing was half written",
+                f"disk I/O error on {location} ({error.sqlite_errorname})",
+                "check the disk, its free space and any quota or file size limit; no partial data was written",
             )
         case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED | sqlite3.SQLITE_PROTOCOL:
             return (
-                f"another program keeps {place} locked",
-                f"end that program (`fuser {place}` names it): {owner} may write this file",
+                f"{location} is locked by another program",
+                f"stop that program (find it with `fuser {location}`); {owner} may write this file",
             )
         case _:
             return None
 
 
 def _primary_code(error: sqlite3.Error) -> int | None:
-    extended: int | None = getattr(error, "sqlite_errorcode", None)  # absent on errors of the module itself
+    extended: int | None = getattr(error, "sqlite_errorcode", None)  # absent if raised by the Python module
     return None if extended is None else extended & _PRIMARY_CODE

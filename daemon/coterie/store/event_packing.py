@@ -1,6 +1,7 @@
-"""Packs events for the disk: half of each are words that all events have, and who wrote it in which coterie.
+"""Compresses stored events with a preset dictionary. Half of an event is common keys, the author and the coterie ID.
 
-What is packed can be read only with the very same words. So these never change; others would get another mark.
+An event can only be decompressed with exactly the same dictionary, so the dictionary must never change. A new one would
+need a new marker byte.
 """
 
 import zlib
@@ -8,9 +9,9 @@ from functools import lru_cache
 from typing import Final
 
 PACKED: Final = b"\x01"
-"""The first byte of a packed event. Others begin as a map does, with 0xa0 or more."""
+"""The first byte of a compressed event. An uncompressed event is a CBOR map, which starts with 0xa0 or higher."""
 _PACKERS_MAX: Final = 64
-"""Those kept ready, of some 30 KB each."""
+"""The number of cached compressors, about 30 KB each."""
 _LINK: Final = b"\xd8*X%\x00\x01q\x12 "
 _OPS: Final = (
     b"eclaimx;bafyreiconsumedfreason`fstatusffailureattempt\x01isubmittedeclosefcancelbidhregisternamefeventsischedules"
@@ -24,30 +25,30 @@ _OPS: Final = (
 
 
 def shared_words(author: str, coterie: bytes) -> bytes:
-    """What the events of an author have in common; `coterie` is the hash of the first event of all."""
+    """Return the compression dictionary for an author's events. `coterie` is the hash of the genesis event."""
     head = b"dprev" + _LINK + b"dtime\x1b\x00\x00\x01fauthorx4" + author.encode() + b"gcoterie" + _LINK + coterie
     return _OPS + head + b"glamport\x19gparents\x81" + _LINK + b"isignatureX@"
 
 
-def pack(event: bytes, words: bytes) -> bytes:
-    """The event as it is stored."""
-    packer = _packer(words).copy()
-    packed = PACKED + packer.compress(event) + packer.flush()
-    return packed if len(packed) < len(event) else event
+def pack(event: bytes, dictionary: bytes) -> bytes:
+    """Return the stored form of an event: compressed if that is smaller, otherwise unchanged."""
+    compressor = _packer(dictionary).copy()
+    compressed = PACKED + compressor.compress(event) + compressor.flush()
+    return compressed if len(compressed) < len(event) else event
 
 
-def unpack(stored: bytes, words: bytes) -> bytes:
-    """The event again. Raises zlib.error if it is damaged, or returns other bytes."""
+def unpack(stored: bytes, dictionary: bytes) -> bytes:
+    """Return the original event. Corrupt data either raises zlib.error or produces different bytes."""
     if not stored.startswith(PACKED):
         return stored
-    unpacker = zlib.decompressobj(-zlib.MAX_WBITS, zdict=words)
-    event = unpacker.decompress(stored[1:])
-    if not unpacker.eof or unpacker.unused_data:  # a last byte that says only where the event ends
-        raise zlib.error("the end is damaged")
+    decompressor = zlib.decompressobj(-zlib.MAX_WBITS, zdict=dictionary)
+    event = decompressor.decompress(stored[1:])
+    if not decompressor.eof or decompressor.unused_data:  # the last byte may only mark the end of the stream
+        raise zlib.error("the end of the stream is corrupt")
     return event
 
 
 @lru_cache(_PACKERS_MAX)
-def _packer(words: bytes) -> "zlib._Compress":
-    """To be copied for each event. A small window suffices for these, and is copied sooner."""
-    return zlib.compressobj(1, zlib.DEFLATED, -12, 5, zdict=words)
+def _packer(dictionary: bytes) -> "zlib._Compress":
+    """Return a compressor to copy for each event. A small window is enough for events, and is faster to copy."""
+    return zlib.compressobj(1, zlib.DEFLATED, -12, 5, zdict=dictionary)

@@ -1,4 +1,4 @@
-"""The tables `event` and `chain`: the events of a clock as exact bytes, in an order in which parents come first."""
+"""The `event` and `chain` tables, which store a clock's events byte for byte, parents before children."""
 
 import hashlib
 import heapq
@@ -19,13 +19,13 @@ from coterie_protocols.encoding import Cid, event_cid, event_digest
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 
-HEADERS_MAX: Final = 1_024  # newest and last asked for; about a kilobyte each
+HEADERS_MAX: Final = 1_024  # cached headers, the most recently stored or read; about 1 KB each
 REPLAY_ROWS: Final = 256
 _LAST_DIGEST: Final = b"\xff" * 32
 
 
 class _End(NamedTuple):
-    """The last event of a chain: what follows on it is new and continues the chain."""
+    """The last event of a chain. Any successor is new and extends the chain."""
 
     chain: int
     author: PeerId
@@ -33,10 +33,10 @@ class _End(NamedTuple):
 
 
 class EventTables:
-    """The events of one clock, in tables whose names begin with `prefix`. The first one gets the position `first`.
+    """The events of one clock, in tables whose names start with `prefix`. Positions start at `first`.
 
-    `append` takes parents and `prev` before or with their children. Of an author whose log is known it also takes
-    events that follow on forgotten ones.
+    `append` requires parents and `prev` to be stored before or with their children. For an author who already has
+    stored events, it also accepts events whose predecessors were pruned.
     """
 
     def __init__(self, file: StoreFile, prefix: str = "", first: int = 1) -> None:
@@ -46,71 +46,71 @@ class EventTables:
         self._read_anew()
 
     def _read_anew(self) -> None:
-        """Begins with what is stored now."""
+        """Reset all cached state from the tables."""
         self._clock = object()
-        """Another one after another clock has taken the place of this one."""
+        """A token that changes whenever the log is replaced."""
         self._headers = BoundedCache[Cid, Header](HEADERS_MAX)
-        self._chains: dict[int, Chain] | None = None  # as stored now; dropped by every append
+        self._chains: dict[int, Chain] | None = None  # cache; invalidated by every append
         self._words: dict[int, bytes] = {}  # by chain
         self._count = self._file.integer(f"SELECT count(*) FROM {self._event}")
-        ends = self._file.rows(f"""
+        tips = self._file.rows(f"""
             SELECT l.digest, c.id, c.author, l.seq FROM {self._chain} c
             JOIN {self._event} l ON l.position = (SELECT max(position) FROM {self._event} WHERE chain = c.id)""")
-        self._ends = {event_cid(digest): _End(*end) for digest, *end in ends}
+        self._ends = {event_cid(digest): _End(*end) for digest, *end in tips}
 
     # -- writing ------------------------------------------------------------------------------------------------------
 
     def append(self, events: Sequence[Event]) -> None:
-        """Makes the events durable in one transaction; those already held are passed over.
+        """Store the events durably in one transaction, skipping those that are already stored.
 
-        Raises ValueError if an event's `prev` is neither stored nor forgotten: that would be our bug.
+        Raise ValueError if an event's `prev` is neither stored nor pruned, which indicates a bug.
         """
-        ends = self._ends.copy()
+        tips = self._ends.copy()
         insert = f"INSERT INTO {self._event} (position, digest, chain, seq, data) VALUES (?, ?, ?, ?, ?)"
         try:
             with self._file.transaction() as connection:
-                added = connection.executemany(insert, self._new_rows(events, ends)).rowcount
+                added = connection.executemany(insert, self._new_rows(events, tips)).rowcount
         except BaseException:
-            self._words.clear()  # the number of a chain that is undone goes to another author
+            self._words.clear()  # the ID of a rolled-back chain can be reused for another author
             raise
         if added > 0:
             self._count += added
-            self._ends, self._chains = ends, None
+            self._ends, self._chains = tips, None
         for event in events[-HEADERS_MAX:]:
             self._headers.put(event.header.cid, event.header)
 
     def _new_rows(
-        self, events: Iterable[Event], ends: dict[Cid, _End]
+        self, events: Iterable[Event], tips: dict[Cid, _End]
     ) -> Iterator[tuple[int | None, bytes, int, int, bytes]]:
-        """The rows of those that are not held; each is inserted before the next one is asked for."""
-        position = None if ends else self._first
+        """Yield rows for the events that are not stored. Each row must be inserted before the next is requested."""
+        position = None if tips else self._first
         for event in events:
             header, digest = event.header, event_digest(event.cid)
-            end = ends.get(header.prev) if header.prev is not None else None
-            if end is not None and end[1:] == (header.author, header.seq - 1):
-                chain = end.chain
-                del ends[cast(Cid, header.prev)]
+            tip = tips.get(header.prev) if header.prev is not None else None
+            if tip is not None and tip[1:] == (header.author, header.seq - 1):
+                chain = tip.chain
+                del tips[cast(Cid, header.prev)]
             elif self._is_stored(event.cid):
                 continue
             elif header.prev is None or self._place_before(header) is not None:
                 chain = self._begin_chain(header)
             else:
-                chain = self._go_on(header, ends)
-            ends[event.cid] = _End(chain, header.author, header.seq)
+                chain = self._go_on(header, tips)
+            tips[event.cid] = _End(chain, header.author, header.seq)
             yield position, digest, chain, header.seq, pack(event.data, self._words_of(chain))
-            position = None  # the next one
+            position = None  # SQLite assigns the following positions
 
     def _begin_chain(self, header: Header) -> int:
-        """A chain for an author's first event, or for one that leaves another chain where that went on already."""
-        made = self._file.connection.execute(
+        """Create a chain for an author's first event, or for an event that forks from another chain."""
+        cursor = self._file.connection.execute(
             f"INSERT INTO {self._chain} (author, base, coterie) VALUES (?, ?, ?)",
             (header.author, self._place_before(header), event_digest(header.coterie or header.cid)),
         )
-        assert made.lastrowid is not None
-        return made.lastrowid
+        assert cursor.lastrowid is not None
+        return cursor.lastrowid
 
     def _place_before(self, header: Header) -> int | None:
-        """The position of the author's event before, if that is stored."""
+        """Return the position of the author's previous event, or None if it is not stored."""
         if header.prev is None:
             return None
         row = self._file.row(
@@ -120,13 +120,15 @@ class EventTables:
         )
         return None if row is None else row[0]
 
-    def _go_on(self, header: Header, ends: dict[Cid, _End]) -> int:
-        """The chain of an author of whose events those in between are forgotten, or a new one beside what is left."""
-        own = [(end.seq, cid) for cid, end in ends.items() if end.author == header.author]
-        if not own or self._is_stored(cast(Cid, header.prev)):
-            raise ValueError(f"{header.cid} does not follow on a stored event of its author")
-        before = [(seq, cid) for seq, cid in own if seq < header.seq]
-        return ends.pop(max(before)[1]).chain if before else self._begin_chain(header)
+    def _go_on(self, header: Header, tips: dict[Cid, _End]) -> int:
+        """Return the chain for an event whose predecessors were pruned: the author's latest earlier one, or a new
+        one.
+        """
+        author_tips = [(end.seq, cid) for cid, end in tips.items() if end.author == header.author]
+        if not author_tips or self._is_stored(cast(Cid, header.prev)):
+            raise ValueError(f"{header.cid} does not follow any stored event of its author")
+        earlier_tips = [(seq, cid) for seq, cid in author_tips if seq < header.seq]
+        return tips.pop(max(earlier_tips)[1]).chain if earlier_tips else self._begin_chain(header)
 
     def _is_stored(self, cid: Cid) -> bool:
         return self._file.row(f"SELECT 1 FROM {self._event} WHERE digest = ?", event_digest(cid)) is not None
@@ -134,10 +136,10 @@ class EventTables:
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of a stored event."""
-        known = self._headers.get(cid)
-        if known is not None:
-            return known
+        """Return an event's header, or None if the event is not stored."""
+        cached = self._headers.get(cid)
+        if cached is not None:
+            return cached
         event = self.event(cid)
         if event is None:
             return None
@@ -145,41 +147,40 @@ class EventTables:
         return event.header
 
     def event(self, cid: Cid) -> Event | None:
-        """A stored event."""
+        """Return an event, or None if it is not stored."""
         row = self._file.row(f"SELECT chain, data FROM {self._event} WHERE digest = ?", event_digest(cid))
         return None if row is None else self._decode(cid, self._unpacked(*row))
 
     def select(self, events: Iterable[Cid]) -> list[bytes]:
-        """Those of the events that are stored, in the order of insertion."""
+        """Return the bytes of the given events in insertion order, skipping any that are not stored."""
         query = f"SELECT position, chain, data FROM {self._event} WHERE digest = ?"
         rows = (self._file.row(query, event_digest(cid)) for cid in events)
         return [self._unpacked(chain, data) for _, chain, data in sorted(row for row in rows if row is not None)]
 
     def count(self) -> int:
-        """The number of stored events."""
+        """Return the number of stored events."""
         return self._count
 
     def last(self) -> tuple[int, bytes]:
-        """The position of the last event, and its hash; zero and nothing before the first."""
+        """Return the position and hash of the last event, or (0, b"") if there are no events."""
         row = self._file.row(f"SELECT position, digest FROM {self._event} ORDER BY position DESC LIMIT 1")
         return (0, b"") if row is None else (row[0], row[1])
 
     def has_at(self, position: int, digest: bytes) -> bool:
-        """Is this event stored at that position?"""
+        """Return whether the event with `digest` is stored at `position`."""
         return self._file.row(f"SELECT digest FROM {self._event} WHERE position = ?", position) == (digest,)
 
     def replay(self) -> Iterator[bytes]:
-        """The events stored at the time of this call, in the order of insertion; appending meanwhile is fine."""
+        """Iterate over the currently stored events in insertion order. Appending during iteration is safe."""
         end = self.last()[0]
         return (data for _, _, data in takewhile(lambda row: row[0] <= end, self._after(0)))
 
     def replay_checked(self, after: int = 0) -> Iterator[bytes]:
-        """The same, from a position on. Raises StoreFailed at an event whose bytes are not those that were written: it
-        must not count."""
+        """Iterate over the events after a position, verifying their hashes. Raise StoreFailed at a corrupt event."""
         return (data for _, data in self._checked(after))
 
     def check(self, until: int) -> None:
-        """Raises StoreFailed if any event up to a position has other bytes than were written."""
+        """Raise StoreFailed if any event up to position `until` is corrupt."""
         for position, _ in self._checked(0):
             if position >= until:
                 break
@@ -187,21 +188,23 @@ class EventTables:
     def _checked(self, after: int) -> Iterator[tuple[int, bytes]]:
         for position, digest, data in self._after(after):
             if hashlib.sha256(data).digest() != digest:
-                raise damaged(self._file.path, f"the event at position {position} has other bytes than were written")
+                raise damaged(self._file.path, f"the event at position {position} does not match its hash")
             yield position, data
 
     def _after(self, position: int) -> Iterator[tuple[int, bytes, bytes]]:
-        """The positions, hashes and bytes of events, a few at a time: an open cursor would keep the log from ending."""
+        """Yield the position, hash and bytes of each event, reading in batches. An open cursor would block WAL
+        resets.
+        """
         query = f"SELECT position, digest, chain, data FROM {self._event} WHERE position > ? ORDER BY position LIMIT ?"
         while rows := self._file.rows(query, position, REPLAY_ROWS):
-            for position, digest, chain, data in rows:  # the last one is where the next rows begin
+            for position, digest, chain, data in rows:  # the next batch starts after the last position
                 yield position, digest, self._unpacked(chain, data)
 
     def missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
-        """The next events that `have` does not cover: (position to go on from, events), no events at the end.
+        """Return the position to resume from and the next events that `have` does not cover, or no events at the end.
 
-        At most `bytes_max` bytes, but always one event if there is any. What covers what: `coterie.store.coverage`.
-        Takes O(chains + answer) time, however much is stored and covered.
+        The batch has at most `bytes_max` bytes, but at least one event if any remains. For the rules, see
+        `coterie.store.coverage`. The time is O(chains + result), regardless of how many events are stored or covered.
         """
         with failures_of(self._file.path), ExitStack() as cursors:
             chains = self._all_chains()
@@ -209,16 +212,16 @@ class EventTables:
             ongoing = sum(chain.last.position > after for chain in chains.values())
             queries: list[tuple[str, tuple[int, ...]]] = [("chain = ? AND position > ?", start) for start in starts]
             if len(starts) == ongoing and all(start == after for _, start in starts):
-                queries = [("position > ?", (after,))]  # all that is left, as for a newcomer: one scan, no merge
+                queries = [("position > ?", (after,))]  # nothing is covered, as for a new peer: one scan, no merge
             rows = [cursors.enter_context(closing(self._select(*query))) for query in queries]
-            unpacked = ((position, self._unpacked(chain, data)) for position, chain, data in heapq.merge(*rows))
-            return _take(unpacked, after, bytes_max)
+            events = ((position, self._unpacked(chain, data)) for position, chain, data in heapq.merge(*rows))
+            return _take(events, after, bytes_max)
 
-    def _select(self, which: str, values: tuple[int, ...]) -> sqlite3.Cursor:
-        query = f"SELECT position, chain, data FROM {self._event} WHERE {which} ORDER BY position"
+    def _select(self, condition: str, values: tuple[int, ...]) -> sqlite3.Cursor:
+        query = f"SELECT position, chain, data FROM {self._event} WHERE {condition} ORDER BY position"
         return self._file.connection.execute(query, values)
 
-    # -- chains, and what their events have in common -----------------------------------------------------------------
+    # -- chains and their compression dictionaries --------------------------------------------------------------------
 
     def _all_chains(self) -> dict[int, Chain]:
         if self._chains is None:
@@ -243,13 +246,13 @@ class EventTables:
         try:
             return unpack(data, self._words_of(chain))
         except zlib.error as error:
-            raise damaged(self._file.path, "an event has other bytes than were written") from error
+            raise damaged(self._file.path, "an event cannot be decompressed") from error
 
     def _words_of(self, chain: int) -> bytes:
-        """What the events of a chain are packed with."""
+        """Return the compression dictionary of a chain."""
         if chain not in self._words:
-            [found] = self._file.rows(f"SELECT author, coterie FROM {self._chain} WHERE id = ?", chain)
-            self._words[chain] = shared_words(*found)
+            [row] = self._file.rows(f"SELECT author, coterie FROM {self._chain} WHERE id = ?", chain)
+            self._words[chain] = shared_words(*row)
         return self._words[chain]
 
     def _decode(self, cid: Cid, data: bytes) -> Event:
@@ -258,17 +261,17 @@ class EventTables:
         except BadMessage as error:
             raise damaged(self._file.path, f"event {cid}: {error}") from error
         if event.cid != cid:
-            raise damaged(self._file.path, f"event {cid} has other bytes than were written")
+            raise damaged(self._file.path, f"event {cid} does not match its hash")
         return event
 
 
 def _take(rows: Iterator[tuple[int, bytes]], after: int, bytes_max: int) -> tuple[int, list[bytes]]:
-    taken: list[bytes] = []
+    batch: list[bytes] = []
     size = 0
     for position, data in rows:
         size += len(data)
-        if taken and size > bytes_max:
+        if batch and size > bytes_max:
             break
-        taken.append(data)
+        batch.append(data)
         after = position
-    return after, taken
+    return after, batch

@@ -1,4 +1,4 @@
-"""Finds and drops the old events of a clock."""
+"""Finds and prunes a clock's old events."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
@@ -9,14 +9,14 @@ from coterie_protocols.encoding import event_cid
 from coterie_protocols.identity import PeerId
 
 DROPPED_ROWS: Final = 200
-"""In one step: some 15 ms of work."""
+"""The number of rows per pruning step, which takes about 15 ms."""
 
 
 class ForgettingTables(EventTables):
-    """Event tables that can tell what is old, and drop it."""
+    """Event tables that support pruning."""
 
     def known_at(self, position: int) -> tuple[dict[PeerId, int], int]:
-        """By author the greatest number of an event up to a position, and the greatest Lamport time there."""
+        """Return each author's highest sequence number up to `position`, and the highest Lamport time up to it."""
         seqs: dict[PeerId, int] = {}
         lamport = 0
         for id_, chain in self._all_chains().items():
@@ -27,7 +27,7 @@ class ForgettingTables(EventTables):
         return seqs, lamport
 
     def since(self, position: int) -> dict[PeerId, int]:
-        """By author the least number of an event that was stored after a position."""
+        """Return each author's lowest sequence number among the events stored after `position`."""
         seqs: dict[PeerId, int] = {}
         query = f"SELECT seq FROM {self._event} WHERE chain = ? AND position > ? ORDER BY position LIMIT 1"
         for id_, chain in self._all_chains().items():
@@ -36,7 +36,7 @@ class ForgettingTables(EventTables):
         return seqs
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterator[bytes]:
-        """The hashes of an author's events whose numbers are greater than `after`, up to `until`."""
+        """Yield the hashes of an author's events with sequence numbers in the range (`after`, `until`]."""
         query = f"SELECT digest FROM {self._event} WHERE chain = ? AND position > ? AND position <= ?"
         for id_, chain in self._all_chains().items():
             if chain.author == author:
@@ -44,22 +44,26 @@ class ForgettingTables(EventTables):
                 yield from (row[0] for row in rows)
 
     def forget(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
-        """Drops events up to a number of each author, but for those that last and the ends and forks of logs.
+        """Delete each author's events up to the sequence number in `seqs`.
 
-        Each step is one short transaction, and yields what it dropped. It ends once another clock takes the place of
-        this one.
+        Chain tips, fork points, and events for which the predicate returns True are retained. Each step is one short
+        transaction and yields the deleted events. The iteration stops if the log is replaced.
         """
-        clock = self._clock
+        generation = self._clock
         query = f"""
             SELECT position, digest, data FROM {self._event}
             WHERE chain = ? AND position > ? AND position <= ? ORDER BY position LIMIT {DROPPED_ROWS}"""
         for id_, chain in tuple(self._all_chains().items()):
-            if self._clock is not clock:
+            if self._clock is not generation:
                 return
-            at, until = 0, min(self._end_of(id_, seqs.get(chain.author, 0)), chain.last.position - 1)
-            while self._clock is clock and (rows := self._file.rows(query, id_, at, until)):
-                at = rows[-1][0]
-                bases = {each.base.position for each in self._all_chains().values() if each.base is not None}
+            last_position, until = 0, min(self._end_of(id_, seqs.get(chain.author, 0)), chain.last.position - 1)
+            while self._clock is generation and (rows := self._file.rows(query, id_, last_position, until)):
+                last_position = rows[-1][0]
+                bases = {
+                    other_chain.base.position
+                    for other_chain in self._all_chains().values()
+                    if other_chain.base is not None
+                }
                 events = {
                     position: self._decode(event_cid(digest), self._unpacked(id_, data))
                     for position, digest, data in rows
@@ -69,14 +73,19 @@ class ForgettingTables(EventTables):
 
     def _drop(self, events: Mapping[int, Event]) -> list[Event]:
         with self._file.dropping() as connection:
-            connection.executemany(f"DELETE FROM {self._event} WHERE position = ?", [(each,) for each in events])
+            connection.executemany(
+                f"DELETE FROM {self._event} WHERE position = ?", [(position,) for position in events]
+            )
         self._count -= len(events)
         for event in events.values():
             self._headers.discard(event.cid)
         return list(events.values())
 
     def _end_of(self, chain: int, seq: int) -> int:
-        """The position up to which a chain has no greater number. Both grow together, so that halving finds it."""
+        """Return the highest position up to which a chain has no sequence number above `seq`.
+
+        Positions and sequence numbers increase together, so a binary search works.
+        """
         low, high = 0, self._all_chains()[chain].last.position
         while low < high:
             middle = (low + high + 1) // 2
@@ -88,7 +97,7 @@ class ForgettingTables(EventTables):
         return low
 
     def _last_until(self, chain: int, position: int) -> tuple[int, int, bytes, bytes] | None:
-        """The position, number, hash and bytes of the last event of a chain up to a position."""
+        """Return the position, sequence number, hash and bytes of a chain's last event up to `position`."""
         row = self._file.row(
             f"SELECT position, seq, digest, data FROM {self._event}"
             " WHERE chain = ? AND position <= ? ORDER BY position DESC LIMIT 1",

@@ -1,6 +1,6 @@
-"""Opens a database, and brings it to the present schema, one numbered SQL file and one transaction at a time.
+"""Opens a database and applies its schema migrations, with one transaction per numbered SQL file.
 
-`user_version` holds the number of the last file that was applied; SQLite writes it in the same transaction.
+`user_version` holds the number of the last applied file. SQLite updates it in the same transaction.
 """
 
 import os
@@ -14,15 +14,15 @@ from coterie.store.errors import StoreFailed, failures_of
 from coterie.system.disk import newer_format
 
 APPLICATION_ID = 0x436F7465
-BUSY_TIMEOUT_S = 0.25  # the whole daemon waits meanwhile, and nobody else has business here
-WAL_PAGES = 3_500  # 14 MB: a commit that makes the write-ahead log longer than this copies it into the database
-WAL_BYTES_KEPT = 16 * 1024 * 1024  # a log that grew beyond this in one burst is cut back
+BUSY_TIMEOUT_S = 0.25  # short, because the whole daemon blocks and no other process should use the file
+WAL_PAGES = 3_500  # 14 MB: a commit that grows the write-ahead log beyond this triggers a checkpoint
+WAL_BYTES_KEPT = 16 * 1024 * 1024  # a log that grew beyond this size in a burst is truncated
 CACHE_KIB = 8 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Migration:
-    """One step of the schema."""
+    """A schema migration."""
 
     version: int
     sql: str
@@ -31,13 +31,12 @@ class Migration:
 def open_database(
     path: Path, migrations: Sequence[Migration] | None = None, any_thread: bool = False
 ) -> sqlite3.Connection:
-    """The one connection to `path`, created with mode 0600 if need be, upgraded to the present schema.
+    """Open the only connection to `path`, creating the file with mode 0600 if necessary, and upgrade its schema.
 
-    With `any_thread` whoever uses it sees to it that one thread does so at a time.
+    With `any_thread`, the caller must ensure that only one thread uses the connection at a time.
 
-    Every commit on it is fsynced (WAL, synchronous=FULL: sqlite.org/pragma.html#pragma_synchronous), unless
-    `StoreFile.without_fsync` says otherwise.
-    Raises StoreFailed.
+    Every commit is fsynced, except inside `StoreFile.without_fsync` (WAL with synchronous=FULL; see
+    sqlite.org/pragma.html#pragma_synchronous). Raise StoreFailed on failure.
     """
     with failures_of(path):
         create_private(path)
@@ -50,7 +49,7 @@ def open_database(
             upgrade(connection, path, shipped() if migrations is None else migrations)
             connection.execute("PRAGMA foreign_keys = ON")
             sync_directory(path.parent)
-        except BaseException:  # also at Ctrl+C: the file stays locked as long as it is open
+        except BaseException:  # including Ctrl+C: the file stays locked while it is open
             connection.close()
             raise
     return connection
@@ -61,42 +60,42 @@ def _refuse_foreign(connection: sqlite3.Connection, path: Path) -> None:
     owner: int = connection.execute("PRAGMA application_id").fetchone()[0]
     if tables and owner != APPLICATION_ID:
         raise StoreFailed(
-            f"{path} is a database of another program",
-            f"move it out of {path.parent}, or name another data directory with `data_dir`",
+            f"{path} is another program's database",
+            f"move it out of {path.parent}, or set `data_dir` to another directory",
         )
 
 
 def _configure(connection: sqlite3.Connection, path: Path) -> None:
     if not connection.execute("PRAGMA page_count").fetchone()[0]:
-        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # so that it can shrink
+        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # lets the file shrink
     mode: str = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
     if mode != "wal":
         raise StoreFailed(
-            f"the file system of {path} cannot hold a write-ahead log",
-            "name a data directory on a local disk with `data_dir`; network file systems do not do",
+            f"the file system of {path} does not support a write-ahead log",
+            "set `data_dir` to a directory on a local disk; network file systems are not supported",
         )
     connection.execute("PRAGMA synchronous = FULL")
     connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
     connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_KEPT}")
     connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-    connection.execute("PRAGMA cell_size_check = ON")  # finds damaged pages as they are read
+    connection.execute("PRAGMA cell_size_check = ON")  # detects corrupt pages as they are read
     connection.execute("PRAGMA trusted_schema = OFF")
 
 
 def shipped(package: str = "coterie.store") -> tuple[Migration, ...]:
-    """The migrations of this release in a package, numbered from 1 without a gap."""
-    folder = files(package).joinpath("migrations")
-    names = sorted(entry.name for entry in folder.iterdir() if entry.name.endswith(".sql"))
-    migrations = tuple(Migration(int(name[:4]), folder.joinpath(name).read_text("utf-8")) for name in names)
+    """Return the migrations shipped in `package`, which must be numbered consecutively from 1."""
+    directory = files(package).joinpath("migrations")
+    names = sorted(entry.name for entry in directory.iterdir() if entry.name.endswith(".sql"))
+    migrations = tuple(Migration(int(name[:4]), directory.joinpath(name).read_text("utf-8")) for name in names)
     if [migration.version for migration in migrations] != list(range(1, len(migrations) + 1)):
-        raise ValueError(f"migrations are not numbered from 1 without a gap: {names}")
+        raise ValueError(f"migrations are not numbered consecutively from 1: {names}")
     return migrations
 
 
 def upgrade(connection: sqlite3.Connection, path: Path, migrations: Sequence[Migration]) -> None:
-    """Applies what `path` lacks, after a copy to `<name>.v<version>.backup` if it holds an older schema.
+    """Apply the pending migrations, after backing up an existing database to `<name>.v<version>.backup`.
 
-    To be called with foreign keys off, as tables may be rebuilt. Raises StoreFailed for a newer schema.
+    Foreign keys must be off, because migrations may rebuild tables. Raise StoreFailed if the schema is too new.
     """
     version = refuse_newer(connection, path, migrations)
     if 0 < version < len(migrations):
@@ -106,16 +105,16 @@ def upgrade(connection: sqlite3.Connection, path: Path, migrations: Sequence[Mig
 
 
 def refuse_newer(connection: sqlite3.Connection, path: Path, migrations: Sequence[Migration]) -> int:
-    """The version of the schema. Raises StoreFailed where no migration is known that leads to it; writes nothing."""
+    """Return the schema version without writing anything. Raise StoreFailed if it is newer than `migrations`."""
     version: int = connection.execute("PRAGMA user_version").fetchone()[0]
     if version > len(migrations):
         raise StoreFailed(*newer_format(path, version, len(migrations)))
     return version
 
 
-def sync_directory(folder: Path) -> None:
-    """Makes names created or changed in `folder` durable. Raises OSError."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def sync_directory(directory: Path) -> None:
+    """Fsync a directory, so that changes to its entries are durable. Raise OSError on failure."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
     finally:
@@ -123,7 +122,7 @@ def sync_directory(folder: Path) -> None:
 
 
 def create_private(path: Path) -> None:
-    """Creates an empty file that others can't read, unless there is a file. Raises OSError."""
+    """Create an empty file with mode 0600 unless it exists. Raise OSError on failure."""
     os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
 
 
@@ -140,14 +139,14 @@ def _apply(connection: sqlite3.Connection, migration: Migration) -> None:
 
 
 def _back_up(connection: sqlite3.Connection, path: Path, version: int) -> None:
-    draft = path.with_name(f"{path.name}.part")
+    temp_path = path.with_name(f"{path.name}.part")
     try:
-        draft.unlink(missing_ok=True)
-        create_private(draft)  # VACUUM INTO accepts an empty file and keeps its mode
-        connection.execute("VACUUM INTO ?", (str(draft),))
-        with draft.open("rb") as copy:
+        temp_path.unlink(missing_ok=True)
+        create_private(temp_path)  # VACUUM INTO accepts an empty file and keeps its mode
+        connection.execute("VACUUM INTO ?", (str(temp_path),))
+        with temp_path.open("rb") as copy:
             os.fsync(copy.fileno())
-        draft.replace(path.with_name(f"{path.name}.v{version}.backup"))
+        temp_path.replace(path.with_name(f"{path.name}.v{version}.backup"))
     finally:
-        draft.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
     sync_directory(path.parent)

@@ -1,4 +1,4 @@
-"""The `Store` port on one SQLite file."""
+"""The SQLite implementation of the `Store` port."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -19,7 +19,9 @@ PROBLEMS_MAX: Final = 20
 CHECKPOINTS_NOTE: Final = "checkpoints"
 EXCERPT_NOTE: Final = "excerpt"
 WAITING_BYTES_MAX: Final = 1_000_000
-"""Of events aside, for one commit: some 2,000, in 100 ms. Each commit writes most pages of the index anew."""
+"""The staged bytes per commit: about 2,000 events, or 100 ms. Batching helps because a commit rewrites most of the
+index.
+"""
 _ASIDE: Final = "aside_"
 _NEW_ASIDE: Final = f"""
 CREATE TABLE {_ASIDE}chain (
@@ -37,36 +39,40 @@ CREATE TABLE {_ASIDE}event (
     UNIQUE (chain, position)
 ) STRICT;
 """
-"""The same tables as in the migrations. An index without a name of its own can move into their place."""
+"""The same schema as in the migrations. The index is unnamed, so that the tables can be renamed into place."""
 _POSITIONS_BETWEEN: Final = 1_000_000
-"""More than there are new events while a clock is taken over. So whoever reads on at a position misses nothing."""
+"""The gap between the last live position and the first staged one.
+
+It exceeds the number of events that can arrive during a log replacement, so a reader that resumes from a position
+misses nothing.
+"""
 
 
 class SqliteStore(ForgettingTables):
-    """Events in `path`, fsynced before `append` returns. Methods raise StoreFailed, and then nothing is half done.
+    """The event store in `path`. Events are fsynced before `append` returns.
 
-    To be used by one thread of one process.
+    Methods raise StoreFailed and leave no partial changes. Use the store from only one thread of one process.
     """
 
     def __init__(self, path: Path) -> None:
         file = StoreFile(path)
         self._held_aside: ForgettingTables | None = None
         self._waiting: dict[Cid, Event] = {}
-        """The last events aside, which are not in the file yet."""
+        """The staged events that have not been written to the file yet."""
         self.aside = _Aside(self)
         try:
-            _drop_tables(file, _ASIDE)  # of a daemon that was killed: the next one asks anew
+            _drop_tables(file, _ASIDE)  # left by a killed daemon; the transfer starts over
             super().__init__(file)
         except StoreFailed:
             file.close()
             raise
 
-    # -- a clock that may take the place of this one ------------------------------------------------------------------
+    # -- staging for log replacement ----------------------------------------------------------------------------------
 
     def set_aside(self, events: Sequence[Event]) -> None:
-        """Stores events aside, in this order. Others may have forgotten what they follow from.
+        """Stage events in the given order. Their predecessors may have been pruned by other peers.
 
-        They are durable only once they take the place of all: what is aside is dropped at a start in any case.
+        Staged events only become durable when they replace the log. They are discarded at startup.
         """
         self._waiting.update((event.cid, event) for event in events)
         if sum(len(event.data) for event in self._waiting.values()) >= WAITING_BYTES_MAX:
@@ -83,108 +89,112 @@ class SqliteStore(ForgettingTables):
         self._waiting.clear()
 
     def drop_aside(self) -> None:
-        """Drops all that is stored aside."""
+        """Discard all staged events."""
         self._waiting.clear()
         if self._held_aside is not None:
             self._held_aside = None
             _drop_tables(self._file, _ASIDE)
 
     def swap_aside(self, checkpoints: Sequence[Cid], excerpt: Excerpt | None = None) -> None:
-        """Puts what is stored aside in the place of all events, in one step. Notes what was forgotten there, and the
-        place of an excerpt."""
+        """Atomically replace all events with the staged ones.
+
+        Also record the new log's pruning checkpoints and, if it is a partial snapshot, its descriptor.
+        """
         if self._waiting:
             self._write_aside()
         with self._file.dropping() as connection:
             for table in ("event", "chain"):
                 connection.execute(f"DROP TABLE {table}")
                 connection.execute(f"ALTER TABLE {_ASIDE}{table} RENAME TO {table}")
-            noted = {
+            metadata = {
                 CHECKPOINTS_NOTE: " ".join(checkpoints),
                 EXCERPT_NOTE: "" if excerpt is None else encode_message(excerpt).hex(),
             }
-            connection.executemany("INSERT OR REPLACE INTO note VALUES (?, ?)", noted.items())
+            connection.executemany("INSERT OR REPLACE INTO note VALUES (?, ?)", metadata.items())
         self._held_aside = None
         self._read_anew()
 
     def forgotten(self) -> tuple[Event, ...]:
-        """The checkpoints by which events were dropped."""
+        """Return the checkpoints up to which events were pruned."""
         checkpoints = [self.event(Cid(cid)) for cid in (self.noted(CHECKPOINTS_NOTE) or "").split()]
         return tuple(event for event in checkpoints if event is not None)
 
     def excerpt(self) -> Excerpt | None:
-        """The place of the excerpt that is stored; None of a whole clock."""
-        noted = self.noted(EXCERPT_NOTE)
-        return cast(Excerpt, decode_frame_untrusted(bytes.fromhex(noted))) if noted else None
+        """Return the descriptor of the stored partial snapshot, or None if the store has the complete clock."""
+        encoded = self.noted(EXCERPT_NOTE)
+        return cast(Excerpt, decode_frame_untrusted(bytes.fromhex(encoded))) if encoded else None
 
     def give_back(self) -> bool:
-        """Gives some of the room of dropped events to the file system; says whether there is more."""
+        """Release some of the space of pruned events to the file system, and return whether more remains."""
         return self._file.give_back()
 
-    # -- what stands beside the events --------------------------------------------------------------------------------
+    # -- address book and metadata ------------------------------------------------------------------------------------
 
     def keep_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
-        """Replaces what is known of the `kept` peers, in one transaction."""
+        """Replace the given peers' entries and delete the removed peers, in one transaction."""
         with self._file.transaction() as connection:
             write_peers(connection, kept, forgotten)
 
     def known_peers(self) -> tuple[KnownPeer, ...]:
-        """The peer book as it was kept last."""
+        """Return the saved address book."""
         with failures_of(self._file.path):
             return read_peers(self._file.connection)
 
     def note(self, key: str, value: str) -> None:
-        """Keeps a small fact; it replaces the last one of that key."""
+        """Set a metadata value, replacing any previous value for `key`."""
         if self.noted(key) == value:
             return
         with self._file.transaction() as connection:
             connection.execute("INSERT OR REPLACE INTO note (key, value) VALUES (?, ?)", (key, value))
 
     def noted(self, key: str) -> str | None:
-        """The fact that was kept."""
+        """Return a metadata value, or None if it is not set."""
         row = self._file.row("SELECT value FROM note WHERE key = ?", key)
         return None if row is None else row[0]
 
     def quick_check(self) -> tuple[str, ...]:
-        """Lists the damage to the file, at most PROBLEMS_MAX findings; empty when all is well. Reads every page.
+        """Read every page and return up to PROBLEMS_MAX descriptions of corruption, or none if the file is intact.
 
-        It does not check hashes and signatures: whoever replays does.
+        Hashes and signatures are not checked here, but during replay.
         """
         try:
             rows = self._file.rows(f"PRAGMA quick_check({PROBLEMS_MAX})")
             dangling = self._file.rows("PRAGMA foreign_key_check")[:PROBLEMS_MAX]
         except StoreFailed as failure:
             return (failure.message,)
-        found = [str(row[0]) for row in rows if row[0] != "ok"]
-        return (*found, *(f"row {row[1]} of {row[0]} refers to nothing in {row[2]}" for row in dangling))[:PROBLEMS_MAX]
+        problems = [str(row[0]) for row in rows if row[0] != "ok"]
+        return (*problems, *(f"row {row[1]} of {row[0]} references a missing row of {row[2]}" for row in dangling))[
+            :PROBLEMS_MAX
+        ]
 
     def close(self) -> None:
-        """Ends the use of the file; the write-ahead log goes into the database. May be called again."""
+        """Close the file, checkpointing the write-ahead log. Idempotent."""
         self._file.close()
 
 
 class _Aside:
-    """Reads what a store holds aside, as long as there is something."""
+    """A read-only view of a store's staged events."""
 
     def __init__(self, store: SqliteStore) -> None:
         self._store = store
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of an event there."""
-        waiting, held = self._store._waiting.get(cid), self._store._held_aside
-        if waiting is not None:
-            return waiting.header
-        return None if held is None else held.header(cid)
+        """Return a staged event's header, or None."""
+        buffered, tables = self._store._waiting.get(cid), self._store._held_aside
+        if buffered is not None:
+            return buffered.header
+        return None if tables is None else tables.header(cid)
 
     def event(self, cid: Cid) -> Event | None:
-        """The whole of it."""
-        waiting, held = self._store._waiting.get(cid), self._store._held_aside
-        return waiting if waiting is not None or held is None else held.event(cid)
+        """Return a staged event, or None."""
+        buffered, tables = self._store._waiting.get(cid), self._store._held_aside
+        return buffered if buffered is not None or tables is None else tables.event(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's events there."""
-        held = self._store._held_aside
-        if held is not None:
-            yield from held.digests(author, after, until)
+        """Yield the hashes of an author's staged events with sequence numbers in the range (`after`, `until`]."""
+        tables = self._store._held_aside
+        if tables is not None:
+            yield from tables.digests(author, after, until)
         for event in self._store._waiting.values():
             if event.header.author == author and after < event.header.seq <= until:
                 yield event_digest(event.cid)

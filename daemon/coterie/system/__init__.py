@@ -1,4 +1,4 @@
-"""Handles this machine for all other rooms: files, clocks, texts, git and processes.
+"""Low-level utilities for the local machine: files, standard paths, time, hardware and exception groups.
 
-It imports no other room of the daemon.
+This package imports no other package of the daemon.
 """

@@ -1,4 +1,4 @@
-"""Finds out who is to blame for what came out of a nursery."""
+"""Unwraps exception groups, and separates user errors from bugs."""
 
 from collections.abc import Iterator
 from typing import cast
@@ -8,28 +8,35 @@ from coterie_protocols.errors import UserError
 
 
 def user_error_in(error: BaseException) -> UserError | None:
-    """The user's error behind `error`, if that is all there is: a full disk, a taken port. None for our own bugs."""
+    """Return the first exception in `error` if all are UserErrors, such as a full disk or a port in use, or else
+    None.
+    """
     errors = list(errors_in(error))
     first = errors[0]
-    return first if isinstance(first, UserError) and all(isinstance(each, UserError) for each in errors) else None
+    return first if isinstance(first, UserError) and all(isinstance(inner, UserError) for inner in errors) else None
 
 
 def told_to_user(error: BaseException) -> UserError | None:
-    """Finds the error to show where nobody handles it: a path that the system refuses is the user's to mend, too."""
-    told = [refusal_of(each) if isinstance(each, OSError) else user_error_in(each) for each in errors_in(error)]
-    return told[0] if all(told) else None
+    """Return the error to display for an unhandled exception, or None for a bug.
+
+    OS errors about paths are treated as user errors too.
+    """
+    user_errors = [
+        refusal_of(inner) if isinstance(inner, OSError) else user_error_in(inner) for inner in errors_in(error)
+    ]
+    return user_errors[0] if all(user_errors) else None
 
 
 def errors_in(error: BaseException) -> Iterator[BaseException]:
-    """The errors inside groups, without the groups."""
+    """Yield the leaf exceptions of possibly nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
-        for each in cast("BaseExceptionGroup[BaseException]", error).exceptions:
-            yield from errors_in(each)
+        for inner in cast("BaseExceptionGroup[BaseException]", error).exceptions:
+            yield from errors_in(inner)
     else:
         yield error
 
 
 def alone(error: BaseException) -> BaseException:
-    """The error itself where it is the only one of its group."""
+    """Return the only exception in a group, or `error` itself if there are several."""
     errors = list(errors_in(error))
     return errors[0] if len(errors) == 1 else error

@@ -1,4 +1,4 @@
-"""Tells watchers what changed. A slow watcher misses repetitions, never the last word, and holds nobody up."""
+"""Change notifications. Repeated changes are coalesced, so a slow watcher blocks no one and still sees the latest."""
 
 from collections.abc import AsyncIterator, Generator, Iterable
 from contextlib import contextmanager
@@ -11,9 +11,9 @@ Change = TypeVar("Change")
 
 
 class Watcher(AsyncIterator[Change]):
-    """The changes that a watcher has yet to hear of, in `pending`.
+    """An async iterator over the changes in `pending` that one subscriber has not seen yet.
 
-    No generator: one that is left unfinished would be ended by the garbage collector, in no task at all.
+    This is not an async generator, because the garbage collector would finalize an unfinished one outside any task.
     """
 
     def __init__(self) -> None:
@@ -21,19 +21,19 @@ class Watcher(AsyncIterator[Change]):
         self._news = trio.Event()
 
     def tell(self, changes: Iterable[Change]) -> None:
-        """Something happened, which may be no change that has a name."""
+        """Queue `changes` and wake the watcher, even if `changes` is empty."""
         self.pending.update(dict.fromkeys(changes))
         self._news.set()
 
     def take(self, count: int) -> list[Change]:
-        """At most `count` of the changes, the longest known first."""
-        taken = list(islice(self.pending, count))
-        for change in taken:
+        """Remove and return up to `count` changes, oldest first."""
+        changes = list(islice(self.pending, count))
+        for change in changes:
             del self.pending[change]
-        return taken
+        return changes
 
     async def wait(self) -> None:
-        """Returns when something has happened since the last time."""
+        """Wait until there has been a notification since the previous call."""
         await self._news.wait()
         self._news = trio.Event()
 
@@ -44,19 +44,19 @@ class Watcher(AsyncIterator[Change]):
 
 
 class Changes(Generic[Change]):
-    """The watchers of one thing."""
+    """The set of watchers for one source of changes."""
 
     def __init__(self) -> None:
         self.watchers: set[Watcher[Change]] = set()
 
     def tell(self, *changes: Change) -> None:
-        """Tells all watchers."""
+        """Notify all watchers."""
         for watcher in self.watchers:
             watcher.tell(changes)
 
     @contextmanager
     def watch(self) -> Generator[Watcher[Change]]:
-        """The changes from now on."""
+        """Yield a watcher that receives changes until the context exits."""
         watcher = Watcher[Change]()
         self.watchers.add(watcher)
         try:

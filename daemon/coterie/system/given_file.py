@@ -1,4 +1,4 @@
-"""Files that the user names, workflows too: what they may be instead is told with the way out."""
+"""Reads files that the user specifies, including workflows, with helpful errors if they are missing or invalid."""
 
 import json
 import re
@@ -18,9 +18,9 @@ STDIN_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 def read_given(path: Path, bytes_max: int, hint: str) -> bytes:
-    """The bytes of a file; `-` is standard input.
+    """Return the content of a file, where `-` means standard input.
 
-    Raises UserError, with `hint`, where it cannot be read or has more than `bytes_max`.
+    Raise UserError with `hint` if the file is unreadable or larger than `bytes_max`.
     """
     try:
         if path == STDIN:
@@ -29,69 +29,75 @@ def read_given(path: Path, bytes_max: int, hint: str) -> bytes:
             with path.open("rb") as file:
                 content = file.read(bytes_max + 1)
     except OSError as error:
-        raise UserError(f"{path}: cannot be read: {error.strerror}", hint) from None
+        raise UserError(f"cannot read {path}: {error.strerror}", hint) from None
     if len(content) > bytes_max:
-        raise UserError(f"{path}: has more than {bytes_max} bytes", hint)
+        raise UserError(f"{path} is larger than {bytes_max} bytes", hint)
     return content
 
 
 @lru_cache(maxsize=1)
 def _read_once(stream: BinaryIO) -> bytes:
-    """Reads standard input, also for commands that look at one file several times."""
+    """Read standard input and cache it, because some commands read the same file several times."""
     return stream.read(STDIN_BYTES_MAX)
 
 
 def json_in(path: Path, content: bytes) -> object:
-    """Reads the `content` of a file as JSON. Raises UserError."""
+    """Parse a file's `content` as JSON. Raise UserError if it is invalid."""
     try:
         value: object = json.loads(content)
-        # Python reads infinite numbers and halves of letters as well.
+        # Reject non-finite numbers and lone surrogates, which Python's parser accepts.
         json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
     except (ValueError, RecursionError) as error:
-        raise UserError(f"{path}: is not JSON: {error}", "it must hold a single JSON value") from None
+        raise UserError(f"{path} is not valid JSON: {error}", "the file must contain a single JSON value") from None
     return value
 
 
 def workflow_content(path: Path) -> bytes:
-    """A workflow file as it lies there. Raises UserError where there is none, or far too much."""
-    from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX  # other files need no YAML
+    """Return the content of a workflow file. Raise UserError if it is missing or too large."""
+    from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX  # lazy: other files need no YAML
 
     if path.suffix == ".py" and path.is_file():
         raise UserError(
-            f"{path}: is a Python program, no workflow file",
-            f"start it: python {path}; in it, etl(...) runs a workflow, and etl.submit(...) hands it to the daemon",
+            f"{path} is a Python program, not a workflow file",
+            f"run it with `python {path}`; in Python, etl(...) runs a workflow and etl.submit(...) submits it to "
+            "the daemon",
         )
-    return read_given(path, FILE_BYTES_MAX, "name a workflow file" if path.exists() else _workflows_like(path))
+    return read_given(path, FILE_BYTES_MAX, "specify a workflow file" if path.exists() else _workflows_like(path))
 
 
 def _workflows_like(path: Path) -> str:
-    """Names the workflows that may be meant, where no file has that name."""
-    folders = (path.parent, path.parent / ".github" / "workflows")
-    files = [each for folder in folders for end in ("yml", "yaml") for each in sorted(folder.glob(f"*.{end}"))]
+    """Return a hint that suggests workflows with names similar to the missing `path`."""
+    directories = (path.parent, path.parent / ".github" / "workflows")
+    files = [
+        file
+        for directory in directories
+        for extension in ("yml", "yaml")
+        for file in sorted(directory.glob(f"*.{extension}"))
+    ]
     if not files:
-        return "name a file here, or one of .github/workflows"
-    return names_like(path.name, [each.name for each in files])
+        return "specify a file in this directory or in .github/workflows"
+    return names_like(path.name, [file.name for file in files])
 
 
 def workflow_text(path: Path) -> str:
-    """The workflow as text, whatever the bytes."""
+    """Return a workflow file as text, replacing invalid UTF-8."""
     return workflow_content(path).decode("utf-8", "replace")
 
 
-def text_in(folder: Path, name: str) -> str | None:
-    """The text of a workflow file in a tree; None where there is no file of that name. Raises UserError.
+def text_in(directory: Path, name: str) -> str | None:
+    """Return the text of a workflow file in a tree, or None if it does not exist. Raise UserError if it is unreadable.
 
-    The name comes from a workflow, and what is read goes along with a run: no file outside of the tree does.
+    `name` comes from a workflow and the content is sent with the run, so paths outside the tree return None.
     """
     if name.startswith("/") or ".." in name.split("/"):
         return None
-    path = folder / name
+    path = directory / name
     return workflow_text(path) if path.is_file() else None
 
 
 def is_engine_file(text: str) -> bool:
-    """Is it a workflow of the engine, with the key `coterie` at its top? Whether the rest is sound, the reader says.
+    """Return whether `text` is an engine workflow, which has the top-level key `coterie`. Nothing else is validated.
 
-    In JSON, and in YAML within braces, the key is looked for before the first list or object.
+    In JSON and flow-style YAML, the key must come before the first nested list or object.
     """
     return bool(_ONE_LINE.match(text) or _YAML.search(text))

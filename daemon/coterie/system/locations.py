@@ -1,7 +1,7 @@
-"""The usual places of a daemon's data and control socket.
+"""The default locations of a daemon's data directory, settings file and control socket.
 
-Shared by daemon and clients, so it imports nothing that takes time to load. systemd hands the directories of a unit
-over as STATE_DIRECTORY and RUNTIME_DIRECTORY; https://specifications.freedesktop.org/basedir-spec says the rest.
+Both the daemon and its clients use this module, so it avoids slow imports. systemd provides a unit's directories in
+STATE_DIRECTORY and RUNTIME_DIRECTORY. The other paths follow https://specifications.freedesktop.org/basedir-spec.
 """
 
 import os
@@ -13,8 +13,8 @@ ENVIRONMENT_PREFIX = "COTERIE_"
 CONFIG_VARIABLE = "COTERIE_CONFIG"
 SYSTEM_CONFIG = Path("/etc/coterie/coterie.yaml")
 SOCKET_NAME = "control.sock"
-SOCKET_PATH_BYTES_MAX = 107  # sun_path of AF_UNIX has room for 108 bytes with its closing zero
-NO_HOME = Path("/nonexistent")  # as /etc/passwd has it for `nobody`
+SOCKET_PATH_BYTES_MAX = 107  # sun_path holds 108 bytes, including the terminating NUL
+NO_HOME = Path("/nonexistent")  # the home of `nobody` in /etc/passwd
 _SOCKET_SETTING = re.compile(
     r"""^socket[ \t]*:[ \t]*(?P<quote>["']?)(?P<path>[/~][^"'\r\n#]*?)(?P=quote)[ \t]*(?:#.*)?\r?$""", re.MULTILINE
 )
@@ -25,21 +25,21 @@ UNIT_NAME = "coterie.service"
 
 
 def default_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
-    """The data directory of the service that this process is or would be."""
-    if given := environ.get("STATE_DIRECTORY"):
-        return Path(given.split(":")[0])
+    """Return the default data directory for a daemon that runs as this process's user or systemd unit."""
+    if configured := environ.get("STATE_DIRECTORY"):
+        return Path(configured.split(":")[0])
     return SYSTEM_DATA_DIR if os.geteuid() == 0 else user_data_dir(environ)
 
 
 def default_socket(environ: Mapping[str, str] = os.environ) -> Path:
-    """The control socket of the service that this process is or would be."""
-    if given := environ.get("RUNTIME_DIRECTORY"):
-        return Path(given.split(":")[0]) / SOCKET_NAME
+    """Return the default control socket for a daemon that runs as this process's user or systemd unit."""
+    if configured := environ.get("RUNTIME_DIRECTORY"):
+        return Path(configured.split(":")[0]) / SOCKET_NAME
     return SYSTEM_SOCKET if os.geteuid() == 0 else user_socket(environ)
 
 
 def home_dir() -> Path:
-    """The home of this user; NO_HOME where neither HOME nor /etc/passwd tells of one."""
+    """Return this user's home directory, or NO_HOME if neither HOME nor /etc/passwd provides one."""
     try:
         return Path.home()
     except RuntimeError:
@@ -47,47 +47,48 @@ def home_dir() -> Path:
 
 
 def user_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
-    """The data directory of a user's own daemon."""
+    """Return the data directory of a per-user daemon."""
     state = environ.get("XDG_STATE_HOME", "")
     base = Path(state) if state.startswith("/") else home_dir() / ".local" / "state"
     return base / "coterie"
 
 
 def user_socket(environ: Mapping[str, str] = os.environ) -> Path:
-    """The control socket of a user's own daemon; beside the data where the session has no runtime directory."""
+    """Return a per-user daemon's control socket, which is in the data directory if there is no runtime directory."""
     runtime = environ.get("XDG_RUNTIME_DIR", "")
     base = Path(runtime) / "coterie" if runtime.startswith("/") else user_data_dir(environ)
     return base / SOCKET_NAME
 
 
 def client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
-    """The sockets at which a client looks for its daemon, best first.
+    """Return the sockets that a client should try, in order.
 
-    As told, or COTERIE_SOCKET, else that of the settings file, and the defaults.
+    This is only `explicit` or COTERIE_SOCKET if either is set. Otherwise it is the socket from the settings file,
+    followed by the defaults.
     """
     if explicit is not None:
         return (explicit,)
-    if given := environ.get("COTERIE_SOCKET"):
-        return (Path(given),)
-    set_ = _socket_of_settings(environ)
-    return tuple(dict.fromkeys((*set_, default_socket(environ), user_socket(environ), SYSTEM_SOCKET)))
+    if configured := environ.get("COTERIE_SOCKET"):
+        return (Path(configured),)
+    from_settings = _socket_of_settings(environ)
+    return tuple(dict.fromkeys((*from_settings, default_socket(environ), user_socket(environ), SYSTEM_SOCKET)))
 
 
 def _socket_of_settings(environ: Mapping[str, str]) -> tuple[Path, ...]:
-    """The setting `socket`, without a YAML reader, which would take longer than most commands."""
-    named = environ.get(CONFIG_VARIABLE)
-    for file in (Path(named),) if named else usual_config_files(environ):
+    """Read the `socket` setting with a regex, because importing a YAML parser takes longer than most commands."""
+    config_path = environ.get(CONFIG_VARIABLE)
+    for file in (Path(config_path),) if config_path else usual_config_files(environ):
         try:
             text = file.read_text(encoding="utf-8", errors="replace")
         except OSError:
             continue
-        found = _SOCKET_SETTING.search(text)
-        return (Path(found["path"]).expanduser(),) if found else ()
+        match = _SOCKET_SETTING.search(text)
+        return (Path(match["path"]).expanduser(),) if match else ()
     return ()
 
 
 def may_be_there(path: Path) -> bool:
-    """Tells whether a file exists, or lies in a folder that this user cannot look into."""
+    """Return whether a file exists or is in a directory that this user cannot access."""
     try:
         path.stat()
     except PermissionError:
@@ -98,10 +99,10 @@ def may_be_there(path: Path) -> bool:
 
 
 def usual_config_files(environ: Mapping[str, str] = os.environ) -> Iterator[Path]:
-    """The usual places of a settings file: the user's, then the machine's."""
-    given = environ.get("XDG_CONFIG_HOME", "")
-    if given.startswith("/"):
-        yield Path(given) / "coterie" / "coterie.yaml"
+    """Yield the default settings files: the user's, then the system's."""
+    configured = environ.get("XDG_CONFIG_HOME", "")
+    if configured.startswith("/"):
+        yield Path(configured) / "coterie" / "coterie.yaml"
     elif home := environ.get("HOME"):
         yield Path(home) / ".config" / "coterie" / "coterie.yaml"
     yield SYSTEM_CONFIG

@@ -1,4 +1,4 @@
-"""Describes this machine in the words of `runs-on`, and its resources."""
+"""Describes this machine's `runs-on` labels and resources."""
 
 import os
 import platform
@@ -9,31 +9,31 @@ _IN_LABELS: Final = {"arm": "arm64", "arm64": "arm64", "aarch64": "arm64", "x64"
 
 
 def architecture() -> str:
-    """`x64`, `arm64`, `arm` or `x86`; of others what the system says."""
+    """Return `x64`, `arm64`, `arm` or `x86`, or the system's name for any other architecture."""
     name = platform.machine().lower()
     return _ARCHITECTURES.get(name, name)
 
 
 def named_architecture(label: str) -> str:
-    """The processor that a label of GitHub's machines names, as `ubuntu-24.04-arm` does; empty for most."""
+    """Return the architecture in a GitHub-hosted runner label such as `ubuntu-24.04-arm`, or an empty string."""
     return next((_IN_LABELS[word] for word in label.split("-") if word in _IN_LABELS), "")
 
 
 def own_labels() -> tuple[str, ...]:
-    """The labels that say what the machine is."""
+    """Return the labels for this machine's operating system and architecture, and `self-hosted`."""
     return "self-hosted", platform.system().lower(), architecture()
 
 
 def processors() -> int:
-    """The number of processors that this process may use."""
+    """Return the number of CPUs that this process may use."""
     return len(os.sched_getaffinity(0))
 
 
 def memory_bytes() -> int:
-    """The memory of this machine."""
+    """Return the size of this machine's physical memory."""
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def resources() -> dict[str, float]:
-    """The resources as the engine counts them: `cpu` in processors, `memory` in bytes."""
+    """Return this machine's resources in the engine's units: `cpu` in CPUs and `memory` in bytes."""
     return {"cpu": float(processors()), "memory": float(memory_bytes())}

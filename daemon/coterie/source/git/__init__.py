@@ -1,1 +1,1 @@
-"""Runs git, and reads repositories without their configuration, which could name programs to run."""
+"""Runs git, and reads repositories without their configuration, which could make git execute programs."""

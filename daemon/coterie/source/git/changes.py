@@ -1,4 +1,4 @@
-"""Finds what is new in a user's source tree: commits and paths that a push or a pull request from here would have."""
+"""Finds the commits and paths that a push or pull request from the user's work tree would contain."""
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -10,18 +10,18 @@ from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, text_at
 
 DIFF_S_MAX: Final = 10.0
 COMMITS_MAX: Final = 1000
-"""After a push of more the changed paths are not looked at, and every path filter lets it through."""
+"""The commit limit for path filters. A larger push is not diffed and matches every path filter."""
 COMMITS_TOLD_MAX: Final = 20
 NOTHING: Final = "0" * 40
-"""Stands for a ref that is not there."""
+"""Git's object ID for a ref that does not exist."""
 COMMIT_FORMAT: Final = "%H%x00%T%x00%cI%x00%an%x00%ae%x00%cn%x00%ce%x00%B%x00%x01"
-"""The format that `commit_in` reads."""
+"""The `git log` format that `parse_commit` reads."""
 
 _READERS: Final = ("event", "uses:", "paths")
 
 
 def commit_in(text: str) -> dict[str, Json]:
-    """A commit as payloads name it."""
+    """Convert a commit in COMMIT_FORMAT to its representation in event payloads."""
     id, tree, time, author, author_mail, committer, committer_mail, message, _ = text.split("\0", 8)
     return {
         "id": id,
@@ -34,57 +34,61 @@ def commit_in(text: str) -> dict[str, Json]:
     }
 
 
-def push_payload(folder: Path, workflows: Iterable[str]) -> dict[str, Json]:
-    """The payload of a push of what the remote does not have yet, at least of the newest commit.
+def push_payload(directory: Path, workflows: Iterable[str]) -> dict[str, Json]:
+    """Return the payload for a push of the unpushed commits, or at least of HEAD.
 
-    It is empty outside a repository, and where the texts of the workflows show that nobody will look at it.
+    The payload is empty outside a repository, and if the text of the workflows shows that they cannot use it.
     """
     if not any(word in text for text in workflows for word in _READERS):
         return {}
-    before = _pushed(folder)
-    new = [f"^{before}"] if before else []
-    form = ("--topo-order", "--no-show-signature", f"--format={COMMIT_FORMAT}")
-    listed = ask_git(folder, "log", *form, f"--max-count={COMMITS_TOLD_MAX}", "HEAD", *new, "--")
-    commits = [commit_in(f"{text}\1") for text in listed.lstrip("\n").split("\1") if text.strip()]
+    before = _pushed(directory)
+    exclusions = [f"^{before}"] if before else []
+    format_options = ("--topo-order", "--no-show-signature", f"--format={COMMIT_FORMAT}")
+    output = ask_git(directory, "log", *format_options, f"--max-count={COMMITS_TOLD_MAX}", "HEAD", *exclusions, "--")
+    commits = [commit_in(f"{text}\1") for text in output.lstrip("\n").split("\1") if text.strip()]
     if not commits:
         return {}
     return {"before": before or NOTHING, "commits": [*reversed(commits)], "head_commit": commits[0]}
 
 
-def _pushed(folder: Path) -> str:
-    """The newest commit that the remote has already; the one before the newest of all where the remote has that too, or
-    where there is none."""
-    before = ask_git(folder, "rev-parse", "--verify", "--quiet", "HEAD^")
-    if not before or not ask_git(folder, "for-each-ref", "--count=1", "refs/remotes/"):
+def _pushed(directory: Path) -> str:
+    """Return the newest commit that the remote has. Return HEAD's parent if HEAD is pushed or there is no remote."""
+    before = ask_git(directory, "rev-parse", "--verify", "--quiet", "HEAD^")
+    if not before or not ask_git(directory, "for-each-ref", "--count=1", "refs/remotes/"):
         return before
-    listed = ask_git(folder, "rev-list", "--boundary", f"--max-count={COMMITS_MAX}", "HEAD", "--not", "--remotes")
-    edges = [line[1:] for line in listed.splitlines() if line.startswith("-")]
-    return edges[-1] if edges else before
+    output = ask_git(directory, "rev-list", "--boundary", f"--max-count={COMMITS_MAX}", "HEAD", "--not", "--remotes")
+    boundary = [line[1:] for line in output.splitlines() if line.startswith("-")]
+    return boundary[-1] if boundary else before
 
 
-def changed_paths(folder: Path, event: str, payload: Mapping[str, Any]) -> list[str] | None:
-    """Those of a push between `before` and `after` of its payload, else those of its last commit; of a pull request
-    those since it left its base. None where git cannot tell."""
+def changed_paths(directory: Path, event: str, payload: Mapping[str, Any]) -> list[str] | None:
+    """Return the paths that an event changed, or None if git cannot determine them.
+
+    For a push, compare the payload's `before` and `after`, or else use the last commit. For a pull request, compare
+    HEAD with the merge base.
+    """
     if event == "push":
         after = str(payload.get("after") or "HEAD")
-        return _diff(folder, str(payload.get("before") or f"{after}^"), after)
+        return _diff(directory, str(payload.get("before") or f"{after}^"), after)
     if event in DEFAULT_TYPES:
         bases = (text_at(payload, "pull_request", "base", name) for name in ("sha", "ref"))
-        found = (_diff(folder, f"{base}...HEAD") for base in bases if base)
-        return next((paths for paths in found if paths is not None), None)
+        diffs = (_diff(directory, f"{base}...HEAD") for base in bases if base)
+        return next((paths for paths in diffs if paths is not None), None)
     return None
 
 
-def _diff(folder: Path, *commits: str) -> list[str] | None:
+def _diff(directory: Path, *commits: str) -> list[str] | None:
     try:
-        names = run_git(folder, "diff", "--name-only", "--no-renames", "-z", *commits, "--", timeout_s=DIFF_S_MAX)
+        names = run_git(directory, "diff", "--name-only", "--no-renames", "-z", *commits, "--", timeout_s=DIFF_S_MAX)
     except GitFailed:
         return None
     return [name for name in names.split("\0") if name]
 
 
-def uncommitted_paths(folder: Path) -> list[str]:
-    """The paths that differ from the newest commit, and new ones."""
-    changed = _diff(folder, "HEAD") or []
-    untracked = ask_git(folder, "ls-files", "--others", "--exclude-standard", "--full-name", "-z", timeout_s=DIFF_S_MAX)
+def uncommitted_paths(directory: Path) -> list[str]:
+    """Return the paths that differ from HEAD, and the untracked paths."""
+    changed = _diff(directory, "HEAD") or []
+    untracked = ask_git(
+        directory, "ls-files", "--others", "--exclude-standard", "--full-name", "-z", timeout_s=DIFF_S_MAX
+    )
     return [*changed, *filter(None, untracked.split("\0"))]

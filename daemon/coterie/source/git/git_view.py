@@ -1,7 +1,7 @@
-"""A git repository without its configuration, which can name programs: filters, signature checks, helpers of remotes.
+"""A view of a git repository without its configuration.
 
-Whoever can write to a repository would have them run as the daemon, outside of every sandbox.
-Source: gitrepository-layout(5).
+The configuration can name programs, such as filters, signature verifiers and remote helpers. Anyone with write access
+to the repository could use it to run code as the daemon, outside any sandbox. Source: gitrepository-layout(5).
 """
 
 import re
@@ -18,7 +18,7 @@ OURS_ALONE: Final[Mapping[str, str]] = {
     "GIT_CONFIG_GLOBAL": "/dev/null",
     "GIT_ATTR_NOSYSTEM": "1",
 }
-"""The environment in which git reads no configuration but that of the repository."""
+"""The environment variables that make git ignore all configuration except the repository's."""
 FILE_BYTES_MAX: Final = 1024 * 1024
 _SHARED: Final = ("objects", "refs", "packed-refs", "reftable", "shallow")
 _SHA256: Final = re.compile(rb"^\s*objectformat\s*=\s*sha256\b", re.MULTILINE | re.IGNORECASE)
@@ -26,14 +26,14 @@ _SHA256: Final = re.compile(rb"^\s*objectformat\s*=\s*sha256\b", re.MULTILINE | 
 
 @contextmanager
 def git_view(git_dir: Path, origin: str = "") -> Generator[Path]:
-    """A git directory with the commits, branches and tags of `git_dir`, and a configuration of ours alone.
+    """Yield a temporary git directory with the commits, branches and tags of `git_dir`, and a trusted configuration.
 
-    `origin` is the URL or path that it tells of its remote.
+    `origin` is the URL or path to configure as its remote.
     """
-    # A work tree that was added to a repository has only its HEAD in `git_dir`.
+    # For a linked worktree, `git_dir` only has HEAD. The rest is in the common directory.
     common = (git_dir / _text(git_dir / "commondir").decode("utf-8", "surrogateescape").rstrip("\n")).resolve()
-    with tempfile.TemporaryDirectory(prefix="coterie-git-") as folder:
-        view = Path(folder) / ".git"
+    with tempfile.TemporaryDirectory(prefix="coterie-git-") as temp_dir:
+        view = Path(temp_dir) / ".git"
         view.mkdir()
         for name in _SHARED:
             if (common / name).exists():
@@ -45,7 +45,7 @@ def git_view(git_dir: Path, origin: str = "") -> Generator[Path]:
 
 
 def _text(path: Path) -> bytes:
-    """A small file of the repository; nothing where there is none."""
+    """Return the content of a small file in the repository, or empty bytes if it is missing."""
     return (read_guarded(path, EVERYWHERE, FILE_BYTES_MAX) or b"")[:FILE_BYTES_MAX]
 
 

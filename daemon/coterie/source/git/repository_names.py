@@ -1,4 +1,4 @@
-"""The names by which secrets and variables are bound to a repository: `github.com/acme/app`, or a folder's path."""
+"""Canonical repository names, to which secrets and variables are bound: `github.com/acme/app`, or a directory path."""
 
 import hashlib
 import os
@@ -17,31 +17,33 @@ _FOLDER_CHARS: Final = 16
 _USUAL_PORTS: Final = {"https": 443, "http": 80, "ssh": 22, "git+ssh": 22, "git": 9418}
 _WITH_USER: Final = re.compile(r"[^@/]*@(\[[^]/]+\]|[^:/]+):(.+)")
 _WITH_HOST: Final = re.compile(r"((?:\[[^]/]+\]|[^:/]+)(?::\d+(?=/))?)[:/](.+)")
-_HINT: Final = "give its host as well, as in github.com/acme/app; or the path of the watched folder"
+_HINT: Final = "include the host, as in github.com/acme/app, or give the path of the watched directory"
 _EXPLICIT: Final = ("-c", "safe.bareRepository=explicit")
-"""A commit can hold what looks like a bare repository, with an origin of its author's choice. Before 2.38 git does not
-know the setting; but no commit can hold a `.git`."""
+"""Stops git from discovering embedded bare repositories, which a commit can contain with an arbitrary origin.
+
+Git ignores this setting before 2.38, so callers also check for `.git`, which no commit can contain.
+"""
 
 
 def repository_name(text: str) -> str:
-    """Gives all usual spellings of a clone URL, or of the absolute path of a folder, one name. Raises BadValue."""
+    """Return the canonical name for a clone URL or an absolute directory path. Raise BadValue if it is invalid."""
     text = text.strip()
     if not _is_name(text):
-        raise BadValue(f"{text[:80]!r} is no name for a repository", "use fewer, printable characters")
+        raise BadValue(f"invalid repository name {text[:80]!r}", "use a shorter name with only printable characters")
     if text.startswith("file://"):
         text = unquote(urlsplit(text).path)
     if text.startswith("/"):
         return _folder(text)
     host, path = _parts(text)
     path = "/".join(part for part in path.lower().split("/") if part not in ("", ".")).removesuffix(".git")
-    has_host = ":" in text or "." in host or host.lower() == "localhost" or "/" in path  # acme/app has none
+    has_host = ":" in text or "." in host or host.lower() == "localhost" or "/" in path  # acme/app has no host
     if not host or not path or not has_host:
-        raise BadValue(f"{_without_password(text)[:80]!r} does not say which repository it is", _HINT)
+        raise BadValue(f"{_without_password(text)[:80]!r} does not identify a repository", _HINT)
     return f"{host.lower()}/{path}"
 
 
 def _parts(text: str) -> tuple[str, str]:
-    """Host and path. A port that is not the usual one belongs to the host: another server may answer there."""
+    """Return the host and path of a URL. A non-default port is part of the host, because it may be another server."""
     if "://" in text:
         try:
             url = urlsplit(text)
@@ -50,15 +52,15 @@ def _parts(text: str) -> tuple[str, str]:
             return "", ""
         host = f"[{url.hostname}]" if ":" in (url.hostname or "") else url.hostname or ""
         return host if port in (None, _USUAL_PORTS.get(url.scheme)) else f"{host}:{port}", unquote(url.path)
-    found = _WITH_USER.fullmatch(text) or _WITH_HOST.fullmatch(text)
-    return (found[1], found[2]) if found else ("", "")
+    match = _WITH_USER.fullmatch(text) or _WITH_HOST.fullmatch(text)
+    return (match[1], match[2]) if match else ("", "")
 
 
 def _folder(path: str) -> str:
-    """A folder by its real path; a work tree and its `.git` are the same."""
+    """Return a directory's real path. A work tree and its `.git` directory get the same name."""
     real = os.path.realpath(path)
     if not os.path.exists(real) and os.path.isdir(f"{real}.git"):
-        real = f"{real}.git"  # git clones it by either name
+        real = f"{real}.git"  # git clone accepts both spellings
     return real.removesuffix("/.git")
 
 
@@ -66,40 +68,40 @@ def _without_password(text: str) -> str:
     return re.sub(r"//[^/]*@", "//", text)
 
 
-def names_of(folder: str, origin: str) -> tuple[str, ...]:
-    """The names to which values for the repository in `folder` may be bound, the narrowest last.
+def names_of(directory: str, origin: str) -> tuple[str, ...]:
+    """Return the names to which secrets and variables for `directory` can be bound, most specific last.
 
-    `origin` is the URL or path of its remote; one that names no repository does not count.
+    `origin` is the URL or path of its remote. It is ignored if it does not identify a repository.
     """
-    own = _folder(folder)
+    local_name = _folder(directory)
     is_path = ":" not in origin.partition("/")[0]
     try:
-        remote = repository_name(os.path.join(own, origin) if is_path else origin)
+        remote = repository_name(os.path.join(local_name, origin) if is_path else origin)
     except BadValue:
-        remote = own
-    return tuple(name for name in dict.fromkeys((remote, own)) if _is_name(name))
+        remote = local_name
+    return tuple(name for name in dict.fromkeys((remote, local_name)) if _is_name(name))
 
 
 def hosted_name(names: Iterable[str]) -> str:
-    """The name of a repository that has a host, by which other machines know it too; empty without one."""
+    """Return the name that includes a host, and so is valid on other machines too, or an empty string."""
     return next((name for name in names if not name.startswith("/")), "")
 
 
 def repository_facts(names: Iterable[str]) -> dict[str, str]:
-    """Lists what a submission tells of the repository with these names: others need not know where it lies here."""
+    """Return the facts that identify a repository in a submission. A local path is hashed so that it stays private."""
     names = tuple(names)
     hosted = hosted_name(names)
-    folder = "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_FOLDER_CHARS]
-    return {ORIGIN: hosted, FOLDER: folder}
+    directory_hash = "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_FOLDER_CHARS]
+    return {ORIGIN: hosted, FOLDER: directory_hash}
 
 
 def _is_name(text: str) -> bool:
     return text.isprintable() and len(text) <= NAME_CHARS_MAX
 
 
-def names_around(folder: Path) -> tuple[str, ...]:
-    """The names of the work tree that holds `folder`, or without one of the folder itself."""
-    top = ask_git(folder, *_EXPLICIT, "rev-parse", "--show-toplevel")
+def names_around(directory: Path) -> tuple[str, ...]:
+    """Return the names of the work tree that contains `directory`, or of the directory itself outside git."""
+    top = ask_git(directory, *_EXPLICIT, "rev-parse", "--show-toplevel")
     if not top or not os.path.exists(os.path.join(top, ".git")):
-        return names_of(str(folder), "")
+        return names_of(str(directory), "")
     return names_of(top, ask_git(Path(top), *_EXPLICIT, "config", "--local", "--get", "remote.origin.url"))

@@ -1,4 +1,4 @@
-"""Keeps blobs, named by their content, as files or packed. Decides nothing about which to keep."""
+"""Content-addressed blob storage, as plain files or compressed. Retention policy is decided elsewhere."""
 
 from coterie.store.blobs.file_blobs import FileBlobs
 from coterie.store.blobs.kept_blobs import KeptBlobs

@@ -1,4 +1,4 @@
-"""The database beside the files of blobs: what lies packed in it, and what is remembered of others."""
+"""The SQLite database next to the blob files. It holds compressed blobs and blob metadata."""
 
 import sqlite3
 import threading
@@ -12,12 +12,12 @@ from coterie.store.opening import open_database, shipped
 
 FILE_NAME: Final = "packed.db"
 PAGES_GIVEN_BACK: Final = 2_000
-"""The pages that are given back in one go: 8 MB, in which nobody else writes."""
+"""The number of pages released per vacuum step (8 MB). Other writers are blocked during a step."""
 _INCREMENTAL: Final = 2
 
 
 class BlobDatabase:
-    """May be used from threads. Readers wait for no writer. Methods raise StoreFailed."""
+    """A thread-safe database in which readers never wait for writers. Methods raise StoreFailed."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -26,17 +26,16 @@ class BlobDatabase:
         self._reading = threading.Lock()
         with failures_of(path):
             if self._writer.execute("PRAGMA auto_vacuum").fetchone()[0] != _INCREMENTAL:
-                self._writer.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # as long as it is new
+                self._writer.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # cheap while the file is new
             self._reader = sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, check_same_thread=False)
 
     def rows(self, sql: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-        """All rows of a query."""
         with failures_of(self.path), self._reading:
             return self._reader.execute(sql, values).fetchall()
 
     @contextmanager
     def transaction(self) -> Generator[sqlite3.Connection]:
-        """Writes all of it or nothing; it outlives a power cut when the context is left."""
+        """Run an atomic transaction, which is durable once the context exits."""
         with failures_of(self.path), self._writing:
             self._writer.execute("BEGIN IMMEDIATE")
             try:
@@ -47,14 +46,14 @@ class BlobDatabase:
                     self._writer.execute("ROLLBACK")
 
     def used_bytes(self) -> int:
-        """The size without what is free in it."""
+        """Return the database size, excluding free pages."""
         pages, free, size = (
             self.rows(f"PRAGMA {name}")[0][0] for name in ("page_count", "freelist_count", "page_size")
         )
         return int((pages - free) * size)
 
     def give_back(self) -> bool:
-        """Gives some free pages to the file system; says whether there are more."""
+        """Release some free pages to the file system, and return whether more remain."""
         with failures_of(self.path), self._writing:
             self._writer.executescript(f"PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})")
             free: int = self._writer.execute("PRAGMA freelist_count").fetchone()[0]
@@ -63,6 +62,5 @@ class BlobDatabase:
         return free > 0
 
     def close(self) -> None:
-        """Ends the use of the file."""
         self._reader.close()
         self._writer.close()

@@ -1,4 +1,4 @@
-"""The port `Blocks`: blocks are cut out of the files of blobs on demand, by an index of their places."""
+"""Implements the `Blocks` port. Blocks are read from blobs on demand, using an index of their locations."""
 
 import hashlib
 import sqlite3
@@ -21,18 +21,18 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES, FileTree
 log = structlog.get_logger(__name__)
 
 BLOCKS_MAX: Final = 1 << 20
-"""Leaves of 256 GiB of blobs, in about 120 MB. Beyond it the table is begun anew."""
+"""The index size limit: the leaves of 256 GiB of blobs, in about 120 MB. The index is cleared when it is exceeded."""
 _TABLE: Final = """
 CREATE TABLE IF NOT EXISTS block (digest BLOB PRIMARY KEY, blob TEXT NOT NULL, leaf INTEGER, node BLOB) WITHOUT ROWID
 """
 
 BLOCK_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The limit of IPFS nodes. Only a blob under the hash of all its bytes can have more."""
+"""The block size limit of IPFS nodes. Only a blob that is addressed by the hash of its whole content can exceed it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A block of a blob: its leaf of that number (from 0), or a node over the leaves."""
+    """A block of a blob: either the leaf with the zero-based index `leaf`, or an inner `node`."""
 
     digest: bytes
     blob: Cid
@@ -41,14 +41,14 @@ class Block:
 
 
 class BlockIndex:
-    """The blocks of all blobs that somebody has asked for by bitswap."""
+    """An index of the blocks of all blobs that have been requested over bitswap."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._table = self._open()
 
     def find(self, digest: bytes) -> Block | None:
-        """The place of a block, which may be out of date: its blob may be gone."""
+        """Return the location of a block. Its blob may have been removed since it was indexed."""
         try:
             row = self._table.execute("SELECT blob, leaf, node FROM block WHERE digest = ?", (digest,)).fetchone()
         except sqlite3.Error as error:
@@ -57,7 +57,7 @@ class BlockIndex:
         return None if row is None else Block(digest, *row)
 
     def add(self, blocks: Iterable[Block]) -> None:
-        """Notes all blocks of a blob, instead of where they were before."""
+        """Record all blocks of a blob, replacing their previous locations."""
         rows = [(block.digest, block.blob, block.leaf, block.node) for block in blocks]
         try:
             with self._table:
@@ -68,40 +68,39 @@ class BlockIndex:
             self._renew(error)
 
     def close(self) -> None:
-        """Ends the use of the file."""
         self._table.close()
 
     def _open(self) -> sqlite3.Connection:
         for _ in range(2):
-            table = sqlite3.connect(self._file)
+            connection = sqlite3.connect(self._file)
             try:
-                table.execute("PRAGMA synchronous = OFF")
-                table.execute("PRAGMA journal_mode = MEMORY")
-                table.execute(_TABLE)
+                connection.execute("PRAGMA synchronous = OFF")
+                connection.execute("PRAGMA journal_mode = MEMORY")
+                connection.execute(_TABLE)
             except sqlite3.Error as error:
-                table.close()
+                connection.close()
                 log.warning("rebuilding the block index", reason=str(error))
                 with suppress(OSError):
                     self._file.unlink(missing_ok=True)
             else:
-                return table
+                return connection
         return _in_memory()
 
     def _renew(self, error: sqlite3.Error) -> None:
-        """A disk that is full or broken is told of by those who need it; this table goes on in memory."""
+        """Switch to an in-memory index. The components that depend on the disk report its failure."""
         log.warning("falling back to an in-memory block index", reason=str(error))
         self._table.close()
         self._table = _in_memory()
 
 
 def _in_memory() -> sqlite3.Connection:
-    table = sqlite3.connect(":memory:")
-    table.execute(_TABLE)
-    return table
+    connection = sqlite3.connect(":memory:")
+    connection.execute(_TABLE)
+    return connection
 
 
 class BlockFiles:
-    """The blocks of `blobs`. A large blob is read through once, when the node that names it is first asked for."""
+    """The blocks of `blobs`. A large blob is read and indexed once, when its root node is first requested."""
 
     def __init__(self, blobs: FileBlobs, index: BlockIndex) -> None:
         self._blobs = blobs
@@ -110,7 +109,7 @@ class BlockFiles:
         self._readers = trio.CapacityLimiter(1)
 
     async def has(self, digest: bytes) -> bool:
-        """Is the block here? A leaf only counts once its blob was asked for."""
+        """Return whether a block is available. A leaf is only available once its blob has been requested."""
         await trio.lowlevel.checkpoint()
         if any(map(self._blobs.has, (cid_of_blob(digest), _cid_of_root(digest)))):
             return True
@@ -118,10 +117,10 @@ class BlockFiles:
         return block is not None and self._blobs.has(block.blob)
 
     async def read(self, digest: bytes) -> bytes | None:
-        """The block, or None if it is not here."""
-        small, root = cid_of_blob(digest), _cid_of_root(digest)
-        if self._blobs.has(small):
-            return await trio.to_thread.run_sync(self._cut, small, 0, BLOCK_BYTES_MAX + 1)
+        """Return a block, or None if it is not available."""
+        raw_cid, root = cid_of_blob(digest), _cid_of_root(digest)
+        if self._blobs.has(raw_cid):
+            return await trio.to_thread.run_sync(self._cut, raw_cid, 0, BLOCK_BYTES_MAX + 1)
         if self._blobs.has(root) and self._index.find(digest) is None:
             await self._make_index(root)
         block = self._index.find(digest)
@@ -132,7 +131,7 @@ class BlockFiles:
         return await trio.to_thread.run_sync(self._cut, block.blob, block.leaf * LEAF_BYTES, LEAF_BYTES)
 
     def _cut(self, blob: Cid, start: int, length: int) -> bytes | None:
-        """None where the blob was removed meanwhile, or has more than fits into a block."""
+        """Read a byte range of a blob. Return None if the blob was removed or the data does not fit in a block."""
         try:
             with self._blobs.opened(blob) as file:
                 file.seek(start)
@@ -142,9 +141,9 @@ class BlockFiles:
         return data if len(data) <= BLOCK_BYTES_MAX else None
 
     async def _make_index(self, blob: Cid) -> None:
-        """Once, however many ask for it."""
-        if under_way := self._indexing.get(blob):
-            await under_way.wait()
+        """Index a blob. Concurrent callers share one pass."""
+        if in_progress := self._indexing.get(blob):
+            await in_progress.wait()
             return
         done = self._indexing[blob] = trio.Event()
         try:

@@ -1,7 +1,8 @@
-"""Cuts files into pieces where their content says so: what two versions of a source tree share, their pieces do too.
+"""Content-defined chunking, so that similar source trees share most of their chunks.
 
-A border is a tar header, or two bytes that are rare in text and common in compressed data, if the hash of what stands
-there says so. It depends on these few bytes alone, so that a change somewhere moves no border elsewhere.
+A candidate boundary is a tar header, or a byte pair that is rare in text and common in compressed data. A hash of the
+bytes at the candidate decides whether it is used. The decision depends only on those bytes, so a change in one place
+does not move boundaries elsewhere.
 """
 
 import re
@@ -13,25 +14,25 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES
 
 PIECE_BYTES_MIN: Final = 4 * 1024
 PIECE_BYTES_MAX: Final = LEAF_BYTES
-"""Of text without borders, such as a log: a block that IPFS nodes ask for lies in two pieces at most."""
+"""The chunk size for data without boundaries, such as logs. An IPFS block then spans at most two chunks."""
 READ_BYTES: Final = 1024 * 1024
 _MAGIC: Final = b"ustar"
 _MAGIC_AT: Final = 257
-"""The place of these letters in a tar header (POSIX.1-2001)."""
+"""The offset of the magic string in a tar header (POSIX.1-2001)."""
 _PLACES: Final = re.compile(_MAGIC + rb"|[\x00-\x0f][\xf0-\xff]")
 _HASHED_BYTES: Final = 32
 _ONE_HEADER_IN: Final = 4
 _ONE_PAIR_IN: Final = 64
-"""Of 256 pairs of compressed data one is such a place, which makes a piece of 16 KiB."""
+"""One in 256 byte pairs of compressed data is a candidate, so this gives an average chunk size of 16 KiB."""
 
 
 def pieces_of(file: BinaryIO) -> Iterator[bytes]:
-    """All bytes of a file from its present place on."""
+    """Yield the chunks of a file, starting at its current position."""
     buffer, start, at_end = b"", 0, False
     while True:
         while not at_end and len(buffer) - start < PIECE_BYTES_MAX + _HASHED_BYTES:
-            more = file.read(READ_BYTES)
-            buffer, start, at_end = buffer[start:] + more, 0, not more
+            data = file.read(READ_BYTES)
+            buffer, start, at_end = buffer[start:] + data, 0, not data
         if start == len(buffer):
             return
         end = _end_of_piece(buffer, start)
@@ -40,18 +41,18 @@ def pieces_of(file: BinaryIO) -> Iterator[bytes]:
 
 
 def is_source_tree(head: bytes) -> bool:
-    """Does a tar file begin so?"""
+    """Return whether `head` is the start of a tar file."""
     return head[_MAGIC_AT : _MAGIC_AT + len(_MAGIC)] == _MAGIC
 
 
 def _end_of_piece(buffer: bytes, start: int) -> int:
     last = min(start + PIECE_BYTES_MAX, len(buffer))
-    for found in _PLACES.finditer(buffer, start + PIECE_BYTES_MIN, last):
-        at = found.start()
-        if found[0] == _MAGIC:
-            header = at - _MAGIC_AT
-            if header > start and not zlib.crc32(buffer[header:at]) % _ONE_HEADER_IN:
+    for match in _PLACES.finditer(buffer, start + PIECE_BYTES_MIN, last):
+        offset = match.start()
+        if match[0] == _MAGIC:
+            header = offset - _MAGIC_AT
+            if header > start and not zlib.crc32(buffer[header:offset]) % _ONE_HEADER_IN:
                 return header
-        elif not zlib.crc32(buffer[at : at + _HASHED_BYTES]) % _ONE_PAIR_IN:
-            return at
+        elif not zlib.crc32(buffer[offset : offset + _HASHED_BYTES]) % _ONE_PAIR_IN:
+            return offset
     return last

@@ -1,6 +1,6 @@
-"""Blobs as files: `blobs/ab/<cid>`, where `ab` are the last two letters of the CID (the first are all alike).
+"""Stores blobs as files named `blobs/ab/<cid>`, where `ab` is the end of the CID (all CIDs start alike).
 
-A blob enters under its name by rename, after its bytes are fsynced: what is there is whole.
+A blob is fsynced and then renamed into place, so a file with its final name is always complete.
 """
 
 import os
@@ -23,17 +23,17 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES, FileNaming, Naming, nam
 
 _CID_CHARS = 59
 INCOMING = "incoming"
-"""The folder of files that have no name yet."""
+"""The directory for files whose CID is not known yet."""
 
 AT_ONCE_BYTES_MAX: Final = 1024 * 1024
-"""Smaller files are named within a millisecond; for larger ones nobody else should wait."""
+"""Files up to this size are hashed on the event loop, within a millisecond. Larger ones are hashed in a thread."""
 
 
 class FileBlobs:
-    """The blobs below `directory`, none larger than `blob_bytes_max`.
+    """A store of blobs under `directory`, each at most `blob_bytes_max` bytes.
 
-    The synchronous methods may be called from threads. Raises DiskFailed where the disk refuses. Unless the folder is
-    `shared` with other processes, what an earlier one left unfinished is removed.
+    The synchronous methods are thread-safe. Disk errors raise DiskFailed. Unless the directory is `shared` with other
+    processes, incomplete files from an earlier process are removed.
     """
 
     def __init__(self, directory: Path, blob_bytes_max: int, shared: bool = False) -> None:
@@ -42,116 +42,113 @@ class FileBlobs:
         self._blob_bytes_max = blob_bytes_max
         with disk_errors(directory):
             self._incoming.mkdir(parents=True, exist_ok=True, mode=0o700)
-            _sync_directory(directory.parent)  # or a power cut may take the whole new folder
+            _sync_directory(directory.parent)  # otherwise a power failure could lose the new directory
             for leftover in () if shared else self._incoming.iterdir():
                 leftover.unlink()
 
     def has(self, cid: Cid) -> bool:
-        """Is the whole blob here?"""
+        """Return whether the complete blob is stored."""
         return self._place(cid).is_file()
 
     def use(self, cid: Cid) -> bool:
-        """Is the whole blob here? Then it stays for a while, whoever makes room."""
+        """Return whether the complete blob is stored, and mark it as recently used to delay its eviction."""
         return self._lies_there(cid)
 
     def path(self, cid: Cid) -> Path:
-        """The file with the blob's bytes. Raises KeyError if it is not here."""
-        place = self._place(cid)
-        if not place.is_file():
+        """Return the path of the blob's file. Raise KeyError if the blob is not stored."""
+        blob_path = self._place(cid)
+        if not blob_path.is_file():
             raise KeyError(cid)
-        return place
+        return blob_path
 
     def opened(self, cid: Cid) -> BufferedReader:
-        """The blob's bytes, as a file to read in. Raises KeyError if it is not here."""
+        """Open a blob for reading. Raise KeyError if it is not stored."""
         return self.path(cid).open("rb")
 
     def content(self, cid: Cid) -> bytes:
-        """All bytes of a small blob. Raises KeyError if it is not here."""
+        """Return the content of a small blob. Raise KeyError if it is not stored."""
         with self.opened(cid) as file:
             return file.read()
 
     def size(self, cid: Cid) -> int:
-        """The number of its bytes. Raises KeyError if it is not here."""
+        """Return a blob's size in bytes. Raise KeyError if it is not stored."""
         return self.path(cid).stat().st_size
 
     def removal_of(self, cid: Cid) -> Removal | None:
-        """None: who removes blobs here notes it nowhere."""
+        """Return None, because this store does not record evictions."""
         del cid
         return None
 
     async def file(self, cid: Cid) -> Path:
-        """As `path`, for blobs that may first have to be laid out as files."""
+        """Return the blob's path like `path`. Subclasses may have to write the file first."""
         await trio.lowlevel.checkpoint()
         return self.path(cid)
 
     def remove(self, cid: Cid) -> None:
-        """Forgets a blob, if it is here; who has its file open can still read it."""
+        """Remove a blob if it is stored. Readers that have it open can continue."""
         with disk_errors(self._directory):
             self._place(cid).unlink(missing_ok=True)
 
     def put(self, data: bytes) -> Cid:
-        """Stores bytes durably and names them. Raises UserError if they are too many."""
-        return self._put(iter((data,)), "these bytes")
+        """Store bytes durably and return their CID. Raise UserError if they exceed the size limit."""
+        return self._put(iter((data,)), "the data")
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes durably, in constant memory. Raises UserError if they are too many."""
+        """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit."""
         return self._put(_chunks_of(path), str(path))
 
     async def adopt(self, path: Path) -> Cid:
-        """Stores a file that never changes again: on one disk it lies there once, under both names.
-
-        Raises UserError if it is too large.
-        """
+        """Store an immutable file, using a hard link if possible. Raise UserError if it exceeds the size limit."""
         if _bytes_in(path) <= AT_ONCE_BYTES_MAX:
             return self._adopt(path)
         return await trio.to_thread.run_sync(self._adopt, path)
 
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Stores what arrives if it hashes to `cid`. Raises BadMessage if it does not or is too large."""
+        """Store a stream that must hash to `cid`. Raise BadMessage if it does not or exceeds the size limit."""
         if not self.has(cid):
             await self._take(chunks, naming_like(cid), cid)
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
-        """Stores what arrives and names it. Raises BadMessage if it is too large."""
+        """Store a stream and return its CID. Raise BadMessage if it exceeds the size limit."""
         return await self._take(chunks, FileNaming(), None)
 
-    async def _take(self, chunks: AsyncIterator[bytes], naming: Naming, wanted: Cid | None) -> Cid:
+    async def _take(self, chunks: AsyncIterator[bytes], hasher: Naming, expected: Cid | None) -> Cid:
         size = 0
         with self._temporary() as (file, name):
             async for chunk in chunks:
                 size += len(chunk)
                 if size > self._blob_bytes_max:
                     raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
-                naming.update(chunk)
+                hasher.update(chunk)
                 with disk_errors(self._directory):
                     write_sparing(file, chunk)
-            cid = naming.cid()
-            if wanted not in (cid, None):
-                raise BadMessage(f"{size} bytes do not hash to {wanted}")
+            cid = hasher.cid()
+            if expected not in (cid, None):
+                raise BadMessage(f"the {size} bytes received do not hash to {expected}")
             if not self._lies_there(cid):
                 await trio.to_thread.run_sync(self._keep, file, name, cid)
         return cid
 
-    def _put(self, chunks: Iterator[bytes], what: str) -> Cid:
-        naming = FileNaming()
+    def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
+        hasher = FileNaming()
         with disk_errors(self._directory), self._temporary() as (file, name):
-            for chunk in self._measured(chunks, what):
-                naming.update(chunk)
+            for chunk in self._measured(chunks, description):
+                hasher.update(chunk)
                 write_sparing(file, chunk)
-            cid = naming.cid()
+            cid = hasher.cid()
             if not self._lies_there(cid):
                 self._keep(file, name, cid)
         return cid
 
-    def _measured(self, chunks: Iterator[bytes], what: str) -> Iterator[bytes]:
-        """The chunks. Raises UserError if they are too many bytes."""
+    def _measured(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
+        """Yield the chunks. Raise UserError if their total size exceeds the limit."""
         size = 0
         for chunk in chunks:
             size += len(chunk)
             if size > self._blob_bytes_max:
                 raise UserError(
-                    f"{what}: larger than {self._blob_bytes_max} bytes, the limit for a blob",
-                    "raise blob_bytes_max on every peer, or leave large files out",
+                    f"{description} exceeds the blob size limit of {self._blob_bytes_max} bytes",
+                    "raise blob_bytes_max on every peer, or exclude large files",
                 )
             yield chunk
 
@@ -159,19 +156,19 @@ class FileBlobs:
         with disk_errors(self._directory), path.open("rb") as file, self._beside() as name:
             try:
                 os.link(path, name)
-            except OSError:  # on another disk, or one that knows no links
+            except OSError:  # another file system, or one without hard links
                 return self.put_file(path)
-            naming = FileNaming()
+            hasher = FileNaming()
             for chunk in self._measured(iter(partial(file.read, LEAF_BYTES), b""), str(path)):
-                naming.update(chunk)
-            cid = naming.cid()
+                hasher.update(chunk)
+            cid = hasher.cid()
             if not self._lies_there(cid):
                 self._keep(file.fileno(), name, cid)
         return cid
 
     @contextmanager
     def _beside(self) -> Generator[Path]:
-        """A name that no other file has, and none afterwards."""
+        """Yield an unused temporary path, and remove any file at it on exit."""
         name = self._incoming / secrets.token_hex(8)
         try:
             yield name
@@ -180,7 +177,7 @@ class FileBlobs:
 
     @contextmanager
     def _temporary(self) -> Generator[tuple[int, Path]]:
-        """A new file that is gone afterwards, unless `_keep` gave it its name."""
+        """Yield a new temporary file, which is removed on exit unless `_commit` has renamed it."""
         with disk_errors(self._directory):
             file, name = tempfile.mkstemp(dir=self._incoming)
         try:
@@ -190,7 +187,7 @@ class FileBlobs:
             Path(name).unlink(missing_ok=True)
 
     def _lies_there(self, cid: Cid) -> bool:
-        """Is its file here? Then it is used from now on."""
+        """Update the last-use time of the blob's file, and return whether the file exists."""
         try:
             os.utime(self._place(cid))
         except FileNotFoundError:
@@ -198,17 +195,17 @@ class FileBlobs:
         return True
 
     def _keep(self, file: int, name: Path, cid: Cid) -> None:
-        place = self._place(cid)
+        blob_path = self._place(cid)
         with disk_errors(self._directory):
-            if not place.parent.is_dir():
-                place.parent.mkdir(exist_ok=True, mode=0o700)
+            if not blob_path.parent.is_dir():
+                blob_path.parent.mkdir(exist_ok=True, mode=0o700)
                 _sync_directory(self._directory)
             os.fsync(file)
-            name.replace(place)
-            _sync_directory(place.parent)
+            name.replace(blob_path)
+            _sync_directory(blob_path.parent)
 
     def _place(self, cid: Cid) -> Path:
-        # A CID from a peer is checked where it is decoded; this only makes sure that no caller can name another path.
+        # CIDs from peers are validated when they are decoded. This check only prevents path traversal.
         if len(cid) != _CID_CHARS or not cid.isalnum():
             raise KeyError(cid)
         return self._directory / cid[-2:] / cid

@@ -1,4 +1,4 @@
-"""The blobs of a daemon: files, or packed where nobody uses them now; and notes of those that went to make room."""
+"""The daemon's blob store: plain files, compressed copies of idle blobs, and a record of evictions."""
 
 import os
 import threading
@@ -20,9 +20,9 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 
 REMOVALS_MAX: Final = 200_000
-"""Remembered removals: some 25 MB. The oldest are forgotten first."""
+"""The number of eviction records to retain (about 25 MB). The oldest are deleted first."""
 BLOCK_BYTES: Final = 512
-"""The unit of `st_blocks`, whatever the file system has."""
+"""The unit of `st_blocks`, regardless of the file system's block size."""
 _FORGET_REMOVALS: Final = """
 DELETE FROM removed WHERE at_ms < (SELECT at_ms FROM removed ORDER BY at_ms DESC LIMIT 1 OFFSET ?)
 """
@@ -31,7 +31,7 @@ _MS: Final = 1_000_000
 
 
 class KeptBlobs(FileBlobs):
-    """All methods may be called from threads, but for the asynchronous ones."""
+    """A blob store that can compress and evict blobs. All synchronous methods are thread-safe."""
 
     def __init__(self, directory: Path, blob_bytes_max: int) -> None:
         super().__init__(directory, blob_bytes_max)
@@ -40,85 +40,87 @@ class KeptBlobs(FileBlobs):
         self._removing = threading.Lock()
         self._incompressible = set[Cid]()
         self._used_ms: dict[Cid, int] = {}
-        """Uses of packed blobs since they were listed last."""
+        """The last-use times of compressed blobs that were used since the last listing."""
 
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def has(self, cid: Cid) -> bool:
-        """Is the whole blob here?"""
+        """Return whether the complete blob is stored."""
         return super().has(cid) or self._packed.size(cid) is not None
 
     def use(self, cid: Cid) -> bool:
-        """Is the whole blob here? Then it stays for a while, whoever makes room."""
+        """Return whether the complete blob is stored, and mark it as recently used to delay its eviction."""
         with self._removing:
             if super()._lies_there(cid):
                 return True
-            is_packed = self._packed.size(cid) is not None
-            if is_packed:
+            is_compressed = self._packed.size(cid) is not None
+            if is_compressed:
                 self._used_ms[cid] = unix_ms()
-            return is_packed
+            return is_compressed
 
     def path(self, cid: Cid) -> Path:
-        """The file with the blob's bytes, which stays for a while; a packed one is laid out. Raises KeyError."""
+        """Return the path of the blob's file, decompressing it if necessary, and mark it as used. Raise KeyError."""
         if not self._lies_there(cid):
             self._lay_out(cid)
         return super().path(cid)
 
     async def file(self, cid: Cid) -> Path:
-        """The same, for large blobs."""
+        """Return the blob's path like `path`, but decompress in a thread."""
         if super().has(cid):
             return await super().file(cid)
         return await trio.to_thread.run_sync(self.path, cid)
 
     def opened(self, cid: Cid) -> BufferedReader:
-        """The blob's bytes, as a file to read in. Raises KeyError if it is not here."""
+        """Open a blob for reading. Raise KeyError if it is not stored."""
         try:
             return self._place(cid).open("rb")
-        except FileNotFoundError:  # it may have been packed just now
+        except FileNotFoundError:  # it may have just been compressed
             return self._packed.open(cid)
 
     def size(self, cid: Cid) -> int:
-        """The number of its bytes. Raises KeyError if it is not here."""
+        """Return a blob's size in bytes. Raise KeyError if it is not stored."""
         with self.opened(cid) as file:
             return file.seek(0, os.SEEK_END)
 
     def _lay_out(self, cid: Cid) -> None:
-        """Makes a file of a packed blob, which stays packed: nothing is lost with the file."""
-        with disk_errors(self._directory), self._packed.open(cid) as packed, self._temporary() as (file, name):
-            while chunk := packed.read(_CHUNK_BYTES):
+        """Write a compressed blob to a plain file. The compressed copy remains, so the file can be deleted at any
+        time.
+        """
+        with disk_errors(self._directory), self._packed.open(cid) as compressed, self._temporary() as (file, name):
+            while chunk := compressed.read(_CHUNK_BYTES):
                 write_sparing(file, chunk)
             self._keep(file, name, cid)
 
-    # -- making room --------------------------------------------------------------------------------------------------
+    # -- eviction -----------------------------------------------------------------------------------------------------
 
     def kept(self) -> list[KeptBlob]:
-        """All blobs that are here, in no order."""
+        """Return all stored blobs in arbitrary order."""
         with self._removing:
             used, self._used_ms = self._used_ms, {}
         for cid, used_ms in used.items():
             self._packed.mark_used(cid, used_ms)
-        found = {blob.cid: blob for blob in self._packed.kept()}
+        blobs = {blob.cid: blob for blob in self._packed.kept()}
         for file in self._files():
-            packed = found.get(file.cid, KeptBlob(file.cid, 0, 0))
-            found[file.cid] = KeptBlob(file.cid, file.bytes + packed.bytes, max(file.used_ms, packed.used_ms))
-        self._incompressible &= found.keys()
-        return list(found.values())
+            compressed = blobs.get(file.cid, KeptBlob(file.cid, 0, 0))
+            blobs[file.cid] = KeptBlob(file.cid, file.bytes + compressed.bytes, max(file.used_ms, compressed.used_ms))
+        self._incompressible &= blobs.keys()
+        return list(blobs.values())
 
     def _files(self) -> Iterator[KeptBlob]:
         with disk_errors(self._directory):
-            for folder in filter(os.DirEntry.is_dir, os.scandir(self._directory)):
-                for entry in os.scandir(folder) if folder.name != INCOMING else ():
+            for shard_dir in filter(os.DirEntry.is_dir, os.scandir(self._directory)):
+                for entry in os.scandir(shard_dir) if shard_dir.name != INCOMING else ():
                     with suppress(FileNotFoundError):
-                        found = entry.stat()
-                        yield KeptBlob(Cid(entry.name), found.st_blocks * BLOCK_BYTES, found.st_mtime_ns // _MS)
+                        status = entry.stat()
+                        yield KeptBlob(Cid(entry.name), status.st_blocks * BLOCK_BYTES, status.st_mtime_ns // _MS)
 
     def pack(self, blob: KeptBlob, checkpoint: Callable[[], None] = lambda: None) -> KeptBlob | None:
-        """Packs a file that nobody has used since it was listed, and tells what it takes from then on.
+        """Compress a blob, remove its file if it has not been used since it was listed, and return its new disk usage.
 
-        None where that would not make it smaller. `checkpoint` is called now and then, and may raise to stop.
+        Return None if compression would not save space. `checkpoint` is called periodically and may raise to abort.
         """
         if blob.cid in self._incompressible or not super().has(blob.cid):
-            return None  # removed or packed meanwhile
+            return None  # incompressible, or removed or compressed in the meantime
         with disk_errors(self._directory), self.opened(blob.cid) as file:
             if self._packed.size(blob.cid) is not None:
                 self._packed.mark_used(blob.cid, blob.used_ms)
@@ -132,10 +134,10 @@ class KeptBlobs(FileBlobs):
         return KeptBlob(blob.cid, self._packed.added(blob.cid), blob.used_ms, is_file=False)
 
     def let_go(self, blobs: Sequence[KeptBlob], removal: Removal) -> list[KeptBlob]:
-        """Removes blobs to make room, but for those that were used since they were listed. Returns what went."""
+        """Evict blobs, except those that were used since they were listed. Return the evicted blobs."""
         try:
-            self._note_removals(blobs, removal)  # first: what is here after all counts as here
-        except StoreFailed:  # where not a word has room, files go without one
+            self._note_removals(blobs, removal)  # safe to do first: the record is ignored while the blob exists
+        except StoreFailed:  # the disk is too full for the record, so delete the files first
             blobs = [blob for blob in blobs if blob.is_file and self._remove_file(blob)]
             self._note_removals(blobs, removal)
         return [blob for blob in blobs if self._remove_file(blob) and self._packed.remove(blob.cid)]
@@ -147,15 +149,15 @@ class KeptBlobs(FileBlobs):
             connection.execute(_FORGET_REMOVALS, (REMOVALS_MAX,))
 
     def _remove_file(self, blob: KeptBlob) -> bool:
-        """Removes the file of a blob, if there is one; False where the blob was used since."""
-        place = self._place(blob.cid)
+        """Remove a blob's file if it exists. Return False if the blob was used since it was listed."""
+        blob_path = self._place(blob.cid)
         with disk_errors(self._directory), self._removing:
             if blob.cid in self._used_ms:
                 return False
             try:
-                if place.stat().st_mtime_ns // _MS > blob.used_ms:
+                if blob_path.stat().st_mtime_ns // _MS > blob.used_ms:
                     return False
-                place.unlink()
+                blob_path.unlink()
             except FileNotFoundError:
                 pass
         return True
@@ -165,47 +167,52 @@ class KeptBlobs(FileBlobs):
             return super()._lies_there(cid)
 
     def remove(self, cid: Cid) -> None:
-        """Forgets a blob, if it is here. Who reads it now can go on; a packed one then stays until the next time."""
+        """Remove a blob if it is stored. Readers can continue, and a compressed blob that is open is not removed
+        yet.
+        """
         super().remove(cid)
         self._packed.remove(cid)
 
     def give_back(self) -> None:
-        """Gives the room of removed blobs back to the file system."""
+        """Release the disk space of removed blobs to the file system."""
         while self._database.give_back():
             pass
 
     def removal_of(self, cid: Cid) -> Removal | None:
-        """Tells when and why a blob went to make room; None if it did not, or has been fetched again."""
+        """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
         rows = self._database.rows("SELECT at_ms, why FROM removed WHERE blob = ?", (cid,))
         return Removal(*rows[0]) if rows and not self.has(cid) else None
 
-    # -- what the owner handed over -----------------------------------------------------------------------------------
+    # -- blobs pinned by the owner ------------------------------------------------------------------------------------
 
     def give(self, cids: Iterable[Cid]) -> None:
-        """Notes that the owner of this machine handed these blobs over, and wants to have them here."""
+        """Pin blobs that the machine's owner added, so that they are not evicted."""
         with self._database.transaction() as connection:
             connection.executemany("INSERT OR IGNORE INTO given VALUES (?)", [(cid,) for cid in cids])
 
     def given(self) -> frozenset[Cid]:
-        """The blobs that the owner of this machine handed over."""
+        """Return the blobs that the machine's owner has pinned."""
         return frozenset(cid for (cid,) in self._database.rows("SELECT blob FROM given"))
 
     def found_until_ms(self) -> int | None:
-        """What was last used before then stays until the owner decides; 0 for nothing, None before anybody looked."""
+        """Return the cutoff for legacy blobs: those last used before it are retained until the owner decides.
+
+        Legacy blobs predate the first version with eviction. Return 0 if there are none, and None if no cutoff is
+        recorded.
+        """
         rows = self._database.rows("SELECT until_ms FROM found")
         return int(rows[0][0]) if rows else None
 
     def note_found(self, until_ms: int) -> None:
-        """Notes that, for as long as the blobs are here, whichever coterie the machine belongs to."""
+        """Record the cutoff for legacy blobs. It is stored with the blobs, so it survives a change of coterie."""
         with self._database.transaction() as connection:
             connection.execute("INSERT OR REPLACE INTO found VALUES (1, ?)", (until_ms,))
 
     def take_back(self, cid: Cid) -> None:
-        """Removes a blob that the owner handed over."""
+        """Unpin and remove a blob that the owner added."""
         with self._database.transaction() as connection:
             connection.execute("DELETE FROM given WHERE blob = ?", (cid,))
         self.remove(cid)
 
     def close(self) -> None:
-        """Ends the use of the database."""
         self._database.close()

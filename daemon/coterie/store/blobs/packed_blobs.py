@@ -1,7 +1,4 @@
-"""Keeps blobs that nobody uses now in little room: compressed, and what several have in common once.
-
-Their names stay, and who reads them gets their plain bytes.
-"""
+"""Compressed, deduplicated storage for idle blobs. CIDs do not change, and readers get the original bytes."""
 
 import hashlib
 import sqlite3
@@ -19,40 +16,40 @@ from coterie.store.blobs.packed_file import PLACE, PackedFile
 from coterie_protocols.encoding import Cid
 
 GROUP_PIECES: Final = 64
-"""The pieces that are packed in one transaction: 16 MiB at most."""
+"""The number of chunks written per transaction, at most 16 MiB."""
 LEVEL: Final = 1
-"""Of zlib: 6 takes twice the time, and saves a tenth."""
+"""The zlib level. Level 6 takes twice as long and saves only a tenth more."""
 HEAD_BYTES: Final = 64 * 1024
 SMALL_BYTES: Final = 4096
-"""Files take up whole blocks of the disk."""
+"""Files below this size are always compressed, because a plain file occupies a whole disk block."""
 _WORTH_IT: Final = 0.8
 _ROW_BYTES: Final = 200
-"""The room of a blob beside its pieces, about."""
+"""The approximate storage overhead per blob, excluding its chunks."""
 
 
 def gets_smaller(head: bytes) -> bool:
-    """Tells by the first HEAD_BYTES of a file whether there is any point in packing it."""
+    """Return whether a file is worth compressing, based on its first HEAD_BYTES."""
     return len(head) < SMALL_BYTES or is_source_tree(head) or len(zlib.compress(head, 1)) < len(head) * _WORTH_IT
 
 
 class PackedBlobs:
-    """The packed blobs in a database. May be used from threads; one blob is packed at a time."""
+    """The compressed blobs in a database. Thread-safe; one blob is compressed at a time."""
 
     def __init__(self, database: BlobDatabase) -> None:
         self._database = database
-        self._packing, self._opening = threading.Lock(), threading.RLock()  # garbage may be closed at any time
+        self._packing, self._opening = threading.Lock(), threading.RLock()  # reentrant: GC may close a reader
         self._read = Counter[Cid]()
         for (blob,) in database.rows("SELECT blob FROM packed WHERE size IS NULL"):
-            self.remove(blob)  # a daemon was killed while it packed this one
+            self.remove(blob)  # the daemon was killed while compressing it
 
     def size(self, cid: Cid) -> int | None:
-        """The number of plain bytes; None for a blob that is not here."""
+        """Return a blob's uncompressed size, or None if it is not stored."""
         rows = self._database.rows("SELECT size FROM packed WHERE blob = ? AND size IS NOT NULL", (cid,))
         return int(rows[0][0]) if rows else None
 
     def open(self, cid: Cid) -> BufferedReader:
-        """The plain bytes, as a file. Raises KeyError."""
-        with self._opening:  # what is being removed cannot be opened, and what is open cannot be removed
+        """Open a blob for reading its uncompressed bytes. Raise KeyError if it is not stored."""
+        with self._opening:  # makes opening and removal mutually exclusive
             rows = self._database.rows("SELECT pieces FROM packed WHERE blob = ? AND size IS NOT NULL", (cid,))
             if not rows:
                 raise KeyError(cid)
@@ -66,48 +63,48 @@ class PackedBlobs:
                 del self._read[cid]
 
     def add(self, cid: Cid, file: BinaryIO, used_ms: int, checkpoint: Callable[[], None] = lambda: None) -> None:
-        """Packs a blob in constant memory; it is here, and outlives a power cut, once this returns.
+        """Compress and store a blob, using constant memory. The blob is durable when this returns.
 
-        `checkpoint` is called now and then, and may raise to stop.
+        `checkpoint` is called periodically and may raise to abort.
         """
         with self._packing:
             with self._database.transaction() as connection:
-                _forget(connection, cid)  # what an earlier try left that was stopped
+                _forget(connection, cid)  # leftovers of an aborted attempt
                 connection.execute("INSERT INTO packed VALUES (?, NULL, 0, ?, x'')", (cid, used_ms))
-            places, size = bytearray(), 0
-            for group in _groups(pieces_of(file)):
+            chunk_refs, size = bytearray(), 0
+            for batch in _groups(pieces_of(file)):
                 checkpoint()
-                compressed = self._compress_new(group)
+                compressed = self._compress_new(batch)
                 with self._database.transaction() as connection:
-                    for digest, piece in group:
-                        size += len(piece)
-                        places += PLACE.pack(_use(connection, digest, piece, compressed), size)
+                    for digest, chunk in batch:
+                        size += len(chunk)
+                        chunk_refs += PLACE.pack(_use(connection, digest, chunk, compressed), size)
                     added = sum(map(len, compressed.values()))
                     connection.execute(
-                        "UPDATE packed SET pieces = ?, added = added + ? WHERE blob = ?", (places, added, cid)
+                        "UPDATE packed SET pieces = ?, added = added + ? WHERE blob = ?", (chunk_refs, added, cid)
                     )
             with self._database.transaction() as connection:
                 connection.execute("UPDATE packed SET size = ? WHERE blob = ?", (size, cid))
 
-    def _compress_new(self, group: "_Group") -> dict[bytes, bytes]:
-        """The new ones of some pieces, compressed while others may write."""
-        known = "SELECT 1 FROM piece WHERE digest = ?"
+    def _compress_new(self, batch: "_Group") -> dict[bytes, bytes]:
+        """Compress the chunks that are not stored yet, outside a transaction so that other writers can proceed."""
+        query = "SELECT 1 FROM piece WHERE digest = ?"
         return {
-            digest: zlib.compress(piece, LEVEL) for digest, piece in group if not self._database.rows(known, (digest,))
+            digest: zlib.compress(chunk, LEVEL) for digest, chunk in batch if not self._database.rows(query, (digest,))
         }
 
     def added(self, cid: Cid) -> int:
-        """The room that a packed blob took up beside all that were there before."""
+        """Return the disk space that a blob added beyond the chunks that were already stored."""
         rows = self._database.rows("SELECT added + ? FROM packed WHERE blob = ?", (_ROW_BYTES, cid))
-        return int(rows[0][0]) if rows else 0  # it may have gone just now
+        return int(rows[0][0]) if rows else 0  # it may have just been removed
 
     def mark_used(self, cid: Cid, used_ms: int) -> None:
-        """Notes a later use."""
+        """Advance a blob's last-use time."""
         with self._database.transaction() as connection:
             connection.execute("UPDATE packed SET used_ms = max(used_ms, ?) WHERE blob = ?", (used_ms, cid))
 
     def remove(self, cid: Cid) -> bool:
-        """Forgets a blob; False where somebody reads it just now."""
+        """Remove a blob. Return False if it is open for reading."""
         with self._packing, self._opening:
             if self._read[cid] > 0:
                 return False
@@ -116,45 +113,47 @@ class PackedBlobs:
         return True
 
     def kept(self) -> list[KeptBlob]:
-        """All packed blobs. What several have in common is shared out among all."""
+        """Return all compressed blobs. The database size is divided among them in proportion to the bytes each
+        added.
+        """
         rows = self._database.rows("SELECT blob, added + ?, used_ms FROM packed WHERE size IS NOT NULL", (_ROW_BYTES,))
         share = self._database.used_bytes() / max(1, sum(added for _, added, _ in rows))
         return [KeptBlob(blob, int(added * share), used_ms, is_file=False) for blob, added, used_ms in rows]
 
 
 _Group = list[tuple[bytes, bytes]]
-"""Pieces with their digests."""
+"""A list of (digest, chunk) pairs."""
 
 
-def _groups(pieces: Iterable[bytes]) -> Iterator[_Group]:
-    group: _Group = []
-    for piece in pieces:
-        group.append((hashlib.sha256(piece).digest(), piece))
-        if len(group) == GROUP_PIECES:
-            yield group
-            group = []
-    if group:
-        yield group
+def _groups(chunks: Iterable[bytes]) -> Iterator[_Group]:
+    batch: _Group = []
+    for chunk in chunks:
+        batch.append((hashlib.sha256(chunk).digest(), chunk))
+        if len(batch) == GROUP_PIECES:
+            yield batch
+            batch = []
+    if batch:
+        yield batch
 
 
 def _forget(connection: sqlite3.Connection, cid: Cid) -> None:
     rows = connection.execute("SELECT pieces FROM packed WHERE blob = ?", (cid,)).fetchall()
-    for (places,) in rows:
-        ids = [(id_,) for id_, _ in PLACE.iter_unpack(places)]
+    for (chunk_refs,) in rows:
+        ids = [(id_,) for id_, _ in PLACE.iter_unpack(chunk_refs)]
         connection.executemany("UPDATE piece SET uses = uses - 1 WHERE id = ?", ids)
     connection.execute("DELETE FROM content WHERE piece IN (SELECT id FROM piece WHERE uses = 0)")
     connection.execute("DELETE FROM piece WHERE uses = 0")
     connection.execute("DELETE FROM packed WHERE blob = ?", (cid,))
 
 
-def _use(connection: sqlite3.Connection, digest: bytes, piece: bytes, compressed: Mapping[bytes, bytes]) -> int:
-    """The id of a piece, which has one more place from now on."""
+def _use(connection: sqlite3.Connection, digest: bytes, chunk: bytes, compressed: Mapping[bytes, bytes]) -> int:
+    """Store a chunk or increment its reference count, and return its ID."""
     rows = connection.execute("SELECT id FROM piece WHERE digest = ?", (digest,)).fetchall()
     if rows:
         id_ = int(rows[0][0])
         connection.execute("UPDATE piece SET uses = uses + 1 WHERE id = ?", (id_,))
         return id_
     id_ = connection.execute("INSERT INTO piece (digest, uses) VALUES (?, 1)", (digest,)).lastrowid or 0
-    data = compressed.get(digest) or zlib.compress(piece, LEVEL)  # or it was removed since we looked
+    data = compressed.get(digest) or zlib.compress(chunk, LEVEL)  # removed since the lookup
     connection.execute("INSERT INTO content VALUES (?, ?)", (id_, data))
     return id_

@@ -1,4 +1,4 @@
-"""Reads a packed blob as if it were a plain file."""
+"""A file-like reader for a compressed blob."""
 
 import errno
 import io
@@ -16,59 +16,56 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 PLACE: Final = Struct("<QQ")
-"""A piece in a blob: its id, and where it ends there."""
+"""A reference to a chunk: its ID, and its end offset in the blob."""
 
 
 class PackedFile(io.RawIOBase):
-    """The bytes of the pieces at `places`, one after the other; `on_close` is called once."""
+    """The concatenated content of the chunks in `chunk_refs`. `on_close` is called once."""
 
-    def __init__(self, database: BlobDatabase, places: bytes, on_close: Callable[[], None]) -> None:
+    def __init__(self, database: BlobDatabase, chunk_refs: bytes, on_close: Callable[[], None]) -> None:
         super().__init__()
         self._database = database
-        self._ids = [id_ for id_, _ in PLACE.iter_unpack(places)]
-        self._ends = [end for _, end in PLACE.iter_unpack(places)]
+        self._ids = [id_ for id_, _ in PLACE.iter_unpack(chunk_refs)]
+        self._ends = [end for _, end in PLACE.iter_unpack(chunk_refs)]
         self._on_close = on_close
         self._at = 0
         self._piece = -1
         self._data = b""
 
     def readable(self) -> bool:
-        """Yes."""
         return True
 
     def seekable(self) -> bool:
-        """Yes."""
         return True
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Goes to another place."""
         size = self._ends[-1] if self._ends else 0
         self._at = max(0, {os.SEEK_SET: 0, os.SEEK_CUR: self._at, os.SEEK_END: size}[whence] + offset)
         return self._at
 
     def readinto(self, buffer: "WriteableBuffer", /) -> int:
-        """Reads up to the end of the present piece. Raises OSError where the database is damaged."""
-        number = bisect_right(self._ends, self._at)
-        if number == len(self._ends):
+        """Read at most to the end of the current chunk. Raise OSError if the database is corrupt."""
+        index = bisect_right(self._ends, self._at)
+        if index == len(self._ends):
             return 0
-        if number != self._piece:
-            self._data, self._piece = self._read(number), number
-        room = memoryview(buffer).cast("B")
-        begins = self._ends[number] - len(self._data)
-        part = memoryview(self._data)[self._at - begins :][: len(room)]
-        room[: len(part)] = part
+        if index != self._piece:
+            self._data, self._piece = self._read(index), index
+        view = memoryview(buffer).cast("B")
+        chunk_start = self._ends[index] - len(self._data)
+        part = memoryview(self._data)[self._at - chunk_start :][: len(view)]
+        view[: len(part)] = part
         self._at += len(part)
         return len(part)
 
-    def _read(self, number: int) -> bytes:
-        rows = self._database.rows("SELECT data FROM content WHERE piece = ?", (self._ids[number],))
+    def _read(self, index: int) -> bytes:
+        rows = self._database.rows("SELECT data FROM content WHERE piece = ?", (self._ids[index],))
         try:
             return zlib.decompress(rows[0][0], bufsize=PIECE_BYTES_MAX)
         except (IndexError, zlib.error) as error:
-            raise OSError(errno.EIO, f"a piece of a packed blob is damaged ({error})", self._database.path) from error
+            raise OSError(errno.EIO, f"corrupt chunk in a compressed blob ({error})", self._database.path) from error
 
     def close(self) -> None:
-        """Lets go of the blob."""
+        """Close the reader, so that the blob can be removed."""
         if not self.closed:
             self._on_close()
         super().close()

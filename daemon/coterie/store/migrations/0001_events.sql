@@ -1,32 +1,32 @@
--- The first schema: events as exact bytes, and the few facts that outlive a restart beside them.
+-- The initial schema: events, stored byte for byte, and the metadata that must survive a restart.
 
--- Names the file as ours ('Cote'), so that a database of another program is never touched.
+-- The application ID ('Cote') ensures that another program's database is never modified.
 PRAGMA application_id = 0x436f7465;
 
--- One hash chain of one author: event, prev, prev of prev … down to seq 1.
--- An honest author has one. Each fork begins another, which leaves its base chain after the event `base`,
--- so that two events with one (author, seq) never share a chain.
+-- An author's hash chain: events linked through `prev`, back to seq 1.
+-- An honest author has one chain. Each fork starts a new chain that branches off after the event `base`,
+-- so that two events with the same (author, seq) never share a chain.
 CREATE TABLE chain (
     id     INTEGER PRIMARY KEY,
     author TEXT NOT NULL,                        -- peer id
-    base   INTEGER REFERENCES event (position)   -- NULL where the chain begins with seq 1
+    base   INTEGER REFERENCES event (position)   -- NULL if the chain starts at seq 1
 ) STRICT;
 
 CREATE TABLE event (
-    position INTEGER PRIMARY KEY,                -- order of insertion: parents and prev come first
+    position INTEGER PRIMARY KEY,                -- insertion order: parents and prev come first
     digest   BLOB NOT NULL UNIQUE CHECK (length(digest) = 32),  -- SHA-256 of data: the CID without its prefix
     chain    INTEGER NOT NULL REFERENCES chain (id),
     seq      INTEGER NOT NULL CHECK (seq >= 1),
     data     BLOB NOT NULL                       -- the exact bytes that were signed
 ) STRICT;
 
--- Every index ends with the rowid, so this one lists a chain in the order of position.
+-- Every index ends with the rowid, so this one orders a chain's events by position.
 CREATE INDEX event_of_chain ON event (chain);
 
--- Where members were last reached.
+-- The addresses at which members were last reached.
 CREATE TABLE contact (
     peer    TEXT NOT NULL,
-    rank    INTEGER NOT NULL,                    -- order in which to try
+    rank    INTEGER NOT NULL,                    -- dial order
     address TEXT NOT NULL,                       -- multiaddr without /p2p
     PRIMARY KEY (peer, rank)
 ) STRICT, WITHOUT ROWID;

@@ -70,7 +70,7 @@ CREATE TABLE step (
 
 CREATE TABLE note (
     execution INTEGER NOT NULL,                  -- execution.number
-    sequence  INTEGER NOT NULL,                  -- from 1 in each execution
+    sequence  INTEGER NOT NULL,                  -- starts at 1 in each execution
     at_ms     INTEGER NOT NULL,
     kind      TEXT NOT NULL,
     position  INTEGER,                           -- step position; NULL for a note about the whole execution

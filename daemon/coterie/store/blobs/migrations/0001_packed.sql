@@ -1,17 +1,17 @@
--- Beside the files of blobs: those that lie packed, and what is remembered of others.
+-- The database next to the blob files: compressed blobs and blob metadata.
 
--- Names the file as ours ('Cote'), so that a database of another program is never touched.
+-- The application ID ('Cote') ensures that another program's database is never modified.
 PRAGMA application_id = 0x436f7465;
 
--- A piece of one blob or of several.
+-- A chunk, which may be shared by several blobs.
 CREATE TABLE piece (
     id     INTEGER PRIMARY KEY,
-    digest BLOB NOT NULL UNIQUE CHECK (length(digest) = 32),  -- SHA-256 of its plain bytes
-    uses   INTEGER NOT NULL CHECK (uses >= 0)                 -- its places in all blobs
+    digest BLOB NOT NULL UNIQUE CHECK (length(digest) = 32),  -- SHA-256 of the uncompressed bytes
+    uses   INTEGER NOT NULL CHECK (uses >= 0)                 -- reference count across all blobs
 ) STRICT;
 CREATE INDEX unused_piece ON piece (id) WHERE uses = 0;
 
--- Apart from `piece`, or each new use would write the bytes again.
+-- Separate from `piece`, so that updating a reference count does not rewrite the data.
 CREATE TABLE content (
     piece INTEGER PRIMARY KEY,
     data  BLOB NOT NULL                                       -- compressed (zlib, RFC 1950)
@@ -19,13 +19,13 @@ CREATE TABLE content (
 
 CREATE TABLE packed (
     blob    TEXT PRIMARY KEY,                                 -- CID
-    size    INTEGER,                                          -- plain bytes; NULL while it is being packed
-    added   INTEGER NOT NULL,                                 -- bytes of the pieces that nobody had before
+    size    INTEGER,                                          -- uncompressed bytes; NULL during compression
+    added   INTEGER NOT NULL,                                 -- bytes of the chunks that were not stored yet
     used_ms INTEGER NOT NULL,                                 -- the last use, in Unix milliseconds
-    pieces  BLOB NOT NULL                                     -- for each its id and where it ends, as two u64, the lowest byte first
+    pieces  BLOB NOT NULL                                     -- per chunk: ID and end offset, as little-endian u64
 ) STRICT, WITHOUT ROWID;
 
--- Blobs that went to make room: nobody fetches copies of them again, and people are told when and why they went.
+-- Evicted blobs. They are not replicated again, and users are shown when and why they were evicted.
 CREATE TABLE removed (
     blob  TEXT PRIMARY KEY,
     at_ms INTEGER NOT NULL,
@@ -33,7 +33,7 @@ CREATE TABLE removed (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX removed_at ON removed (at_ms);
 
--- Files that the owner of the machine handed over: they stay until the owner removes them.
+-- Blobs that the machine's owner added. They are pinned until the owner removes them.
 CREATE TABLE given (
     blob TEXT PRIMARY KEY
 ) STRICT, WITHOUT ROWID;
