@@ -1,4 +1,4 @@
-"""The core of one peer: `Replica.handle` takes a stimulus through small machines, and returns effects.
+"""The state machine of one peer: `Replica.handle` dispatches a stimulus to its components and returns effects.
 
-Nothing here performs an effect: `coterie.peer` does.
+This package does no I/O. `coterie.peer` executes the effects.
 """

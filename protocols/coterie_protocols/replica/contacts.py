@@ -1,4 +1,4 @@
-"""Keeps in touch with other peers: greets them, takes their announcements, announces this peer, passes addresses on."""
+"""Connection handling: peer introductions, incoming and outgoing announcements, and address exchange."""
 
 from dataclasses import dataclass
 
@@ -24,7 +24,7 @@ from coterie_protocols.sync.sync import Recovery
 
 @dataclass(frozen=True, slots=True)
 class Contacts:
-    """The connections of the peer `me` to others. `lease_s` is how long a claim stands without a sign of life."""
+    """The connections of the local peer `me`. `lease_s` is how long a claim stays valid without a heartbeat."""
 
     me: PeerId
     lease_s: float
@@ -42,34 +42,37 @@ class Contacts:
     group_keys: GroupKeys
 
     def connected(self, peer: PeerId, reaction: Reaction) -> None:
-        """Notes a new connection."""
+        """Record a new connection, and greet the peer if it is a member."""
         self.presence.connect(peer, reaction.now.monotonic, counts=peer in self.state.members)
         reaction.effects.append(Changed(None))
         if peer in self.state.members:
             self.greet(peer, reaction)
 
     def welcome(self, reaction: Reaction) -> None:
-        """Greets the new members that are connected, who were strangers until now, and soon all others."""
+        """Greet connected peers that have just become members, and schedule an announcement for the other new
+        members.
+        """
         for peer in reaction.entered:
             self.announcer.greet_newcomer(reaction.now.monotonic)
             if peer in self.state.members and self.presence.reaches(peer):
                 self.greet(peer, reaction)
 
-    def meet(self, acquaintance: PeerId, reaction: Reaction) -> None:
-        """Proves to a peer of the coterie that we are a member, unless it knows that."""
-        if not self.presence.sighting(acquaintance).knows_us:
-            reaction.effects += [Send(acquaintance, encode_message(shown)) for shown in self.credentials.present()]
+    def meet(self, peer: PeerId, reaction: Reaction) -> None:
+        """Prove our membership to a peer after the membership handshake, unless it already knows us as a member."""
+        if not self.presence.sighting(peer).knows_us:
+            reaction.effects += [Send(peer, encode_message(message)) for message in self.credentials.present()]
 
     def greet(self, peer: PeerId, reaction: Reaction) -> None:
-        """Introduces this peer to a member. Asks it for events only after a start.
+        """Introduce this peer to a member.
 
-        Later each side sees by the heads in an announcement whether it lacks events.
+        Events are requested only during recovery after a start. Afterward, each side detects missing events from the
+        heads in the other's announcements.
         """
-        presence = self.announcer.compose(self.clock, tuple(self.scheduler.held))
+        announcement = self.announcer.compose(self.clock, tuple(self.scheduler.held))
         records = self.peer_exchange.greeting(peer, self.state.members)
         key = self.group_keys.current
-        said: tuple[Message, ...] = (*self.credentials.present(), presence, records, *((key,) if key else ()))
-        reaction.effects += [Send(peer, encode_message(message)) for message in said]
+        messages: tuple[Message, ...] = (*self.credentials.present(), announcement, records, *((key,) if key else ()))
+        reaction.effects += [Send(peer, encode_message(message)) for message in messages]
         self.twin.ask_soon()
         if self.recovery.under_way(reaction.now.monotonic):
             self.recovery.meet(reaction.now.monotonic)
@@ -77,7 +80,7 @@ class Contacts:
                 self.event_exchange.ask(peer, reaction)
 
     def disconnected(self, peer: PeerId, reaction: Reaction) -> None:
-        """Notes that the last connection is gone. Probes a member through others."""
+        """Record that the last connection to a peer has closed. If it is a member, probe it through other members."""
         if peer not in self.state.members:
             self.presence.forget(peer)
         elif self.presence.disconnect(peer, reaction.now.monotonic):
@@ -90,46 +93,50 @@ class Contacts:
         reaction.effects += self.prober.ask(suspect, self.presence.connected(self.state.members), reaction.now)
 
     def announced(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
-        """Handles a member's announcement, after the events in it were taken in."""
-        sighting = self.presence.sighting(peer)
-        if signed := [event.header.time_ms for event in reaction.learned if event.header.author == peer]:
-            sighting.ahead_ms = signed[-1] - reaction.now.wall_ms  # signed a moment ago: only new events are announced
-        before = sighting.announcement
+        """Handle a member's announcement. The events that it carries must already have been ingested."""
+        peer_status = self.presence.sighting(peer)
+        if event_times := [event.header.time_ms for event in reaction.learned if event.header.author == peer]:
+            # Announced events are always new, so they show the clock skew.
+            peer_status.ahead_ms = event_times[-1] - reaction.now.wall_ms
+        previous = peer_status.announcement
         if self.presence.hear(peer, message, reaction.now.monotonic):
             self.scheduler.hear_claims(message.claims, peer, reaction.now.monotonic)
-            if before is None or before.addresses != message.addresses:
+            if previous is None or previous.addresses != message.addresses:
                 reaction.effects.append(Remember(peer, message.addresses))
-            if before is None or _offer(before) != _offer(message):
+            if previous is None or _offer(previous) != _offer(message):
                 reaction.effects.append(Changed(None))
         elif self.presence.hear_older(peer, message, reaction.now.monotonic):
             self.scheduler.hear_claims(message.claims, peer, reaction.now.monotonic)
         self.event_exchange.look_for(message.heads, peer, reaction)
 
     def keep_in_touch(self, reaction: Reaction) -> None:
-        """Does what is due: probes silent members, asks for events, and announces this peer."""
+        """Probe unresponsive members, request events, and announce this peer, each if it is due."""
         now = reaction.now.monotonic
-        for silent in self.presence.refresh(self.state.members, now):
-            self._probe(silent, reaction)
+        for suspect in self.presence.refresh(self.state.members, now):
+            self._probe(suspect, reaction)
         self.event_exchange.ask_when_due(reaction)
         reaction.effects += self.twin.ask_when_due(self.presence.connected(self.state.members), reaction.now)
         if self.announce_due() <= now:
-            said = encode_message(self.announcer.publish(self.clock, tuple(self.scheduler.held), now))
+            announcement = encode_message(self.announcer.publish(self.clock, tuple(self.scheduler.held), now))
             self.group_keys.renew_when_old(reaction)
             self.group_keys.tell_aliases(reaction)
             if self.group_keys.are_new(now):
-                reaction.effects += [Send(peer, said) for peer in self.presence.connected(self.state.members)]
-            reaction.effects.append(Broadcast(said))
+                reaction.effects += [Send(peer, announcement) for peer in self.presence.connected(self.state.members)]
+            reaction.effects.append(Broadcast(announcement))
             self.event_exchange.announced(reaction)
 
     def announce_due(self) -> float:
-        """The monotonic time of the next sign of life."""
+        """Return the monotonic time of the next heartbeat."""
         return self.announcer.due(self.lease_s, len(self.scheduler.held))
 
     def say_goodbye(self, now: Instant) -> list[Effect]:
-        """The last announcement: others need not wait for this peer any more."""
+        """Send the final announcement, so that other peers stop waiting for this one."""
         self.announcer.leaving = True
-        farewell = encode_message(self.announcer.publish(self.clock, (), now.monotonic))
-        return [Broadcast(farewell), *(Send(peer, farewell) for peer in self.presence.connected(self.state.members))]
+        announcement = encode_message(self.announcer.publish(self.clock, (), now.monotonic))
+        return [
+            Broadcast(announcement),
+            *(Send(peer, announcement) for peer in self.presence.connected(self.state.members)),
+        ]
 
 
 def _offer(announcement: Announcement) -> tuple[object, ...]:
@@ -137,7 +144,7 @@ def _offer(announcement: Announcement) -> tuple[object, ...]:
 
 
 class MemberAddresses:
-    """Passes on the signed addresses in `peer_exchange`."""
+    """Distributes the signed peer records held by `peer_exchange`."""
 
     def __init__(self, peer_exchange: PeerExchange, state: State, presence: Presence, credentials: Credentials) -> None:
         self._peer_exchange = peer_exchange
@@ -146,28 +153,30 @@ class MemberAddresses:
         self._credentials = credentials
 
     def hear(self, peer: PeerId, message: PeerRecords, reaction: Reaction) -> None:
-        """Takes in the addresses that a member sent, and answers a greeting. Raises BadMessage."""
+        """Ingest the peer records that a member sent, and respond to its greeting. Raise BadMessage if one is
+        invalid.
+        """
         self._peer_exchange.hear(message)
-        answers = self._peer_exchange.answer(peer, message, self._state.members)
-        reaction.effects += [Send(peer, encode_message(each)) for each in answers]
+        responses = self._peer_exchange.answer(peer, message, self._state.members)
+        reaction.effects += [Send(peer, encode_message(response)) for response in responses]
 
     def move(self, addresses: tuple[str, ...], reaction: Reaction) -> None:
-        """Sends our new addresses to all connected members."""
-        moved = encode_message(self._peer_exchange.move(addresses, reaction.now.wall_ms))
-        reaction.effects += [Send(peer, moved) for peer in self._presence.connected(self._state.members)]
+        """Send our new addresses to all connected members."""
+        message = encode_message(self._peer_exchange.move(addresses, reaction.now.wall_ms))
+        reaction.effects += [Send(peer, message) for peer in self._presence.connected(self._state.members)]
 
     def remember(self, reaction: Reaction) -> None:
-        """Reports new addresses of members to the shell. An announcement counts more than a signed record."""
+        """Report members' new addresses to the daemon. Announced addresses take precedence over signed records."""
         for record in self._peer_exchange.news(self._state.members):
-            sighting = self._presence.sighting(record.peer)
-            addresses = record.addresses if sighting.announcement is None else sighting.announcement.addresses
+            peer_status = self._presence.sighting(record.peer)
+            addresses = record.addresses if peer_status.announcement is None else peer_status.announcement.addresses
             reaction.effects.append(Remember(record.peer, addresses, record.envelope))
-            if sighting.connected and self._peer_exchange.is_newcomer(record.peer):
+            if peer_status.connected and self._peer_exchange.is_newcomer(record.peer):
                 self._introduce(record, reaction)
 
-    def _introduce(self, newcomer: PeerRecord, reaction: Reaction) -> None:
-        """Sends a newcomer's entry and addresses to all connected members, so that they can connect to it at once."""
-        entry = self._credentials.introduce(newcomer.peer)
-        said = encode_message(entry), encode_message(PeerRecords((newcomer.envelope,)))
-        others = [peer for peer in self._presence.connected(self._state.members) if peer != newcomer.peer]
-        reaction.effects += [Send(peer, message) for peer in others for message in said]
+    def _introduce(self, record: PeerRecord, reaction: Reaction) -> None:
+        """Send a new member's entry and addresses to all connected members, so that they can dial it immediately."""
+        entry = self._credentials.introduce(record.peer)
+        messages = encode_message(entry), encode_message(PeerRecords((record.envelope,)))
+        recipients = [peer for peer in self._presence.connected(self._state.members) if peer != record.peer]
+        reaction.effects += [Send(peer, message) for peer in recipients for message in messages]

@@ -1,7 +1,7 @@
-"""Decides what this peer does about new events: which blobs it copies, which tasks and workflows it starts or stops.
+"""Reacts to new events: decides which blobs to replicate and which tasks and workflows to start or stop.
 
-An answer to a sync request brings events in their old order, so tasks look open whose results arrive a few frames
-later. Therefore its events are held back until the answer is complete, or until enough events have followed them.
+A sync response delivers events in their original order, so a task can look open although its result arrives a few
+frames later. These events are therefore buffered until the response is complete or enough later events have arrived.
 """
 
 from collections.abc import Iterable
@@ -19,47 +19,46 @@ from coterie_protocols.scheduling.state import Touched
 from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
 
 WAIT_EVENTS: Final = 1_000
-"""The number of events that must follow one before it is released in the middle of an answer."""
+"""The number of events that must follow an event before it is released from an incomplete response."""
 
 
 @dataclass(slots=True)
 class News:
-    """Events of others, and what they may have changed."""
+    """Remote events, and the runs and tasks that they may have changed."""
 
     events: list[Event] = field(default_factory=list[Event])
     touched: set[Touched] = field(default_factory=set[Touched])
 
     def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> None:
-        """Adds events, and what they may have changed."""
         self.events += events
         self.touched.update(touched)
 
 
 class AnswerBuffer:
-    """Events of unfinished answers, in two batches: when the newer one is full, the older one is released."""
+    """The events of incomplete sync responses, in two batches. When the newer batch is full, the older is released."""
 
     def __init__(self) -> None:
         self._older = News()
         self._newer = News()
 
     def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> News:
-        """Keeps the events of one frame of an answer; returns those that are old enough."""
+        """Buffer the events of one response frame, and return the events that are old enough to release."""
         self._newer.add(events, touched)
         if len(self._newer.events) < WAIT_EVENTS:
             return News()
-        ripe, self._older, self._newer = self._older, self._newer, News()
-        return ripe
+        released, self._older, self._newer = self._older, self._newer, News()
+        return released
 
     def release(self) -> News:
-        """Returns all events, since the answer is complete."""
-        kept, self._older, self._newer = self._older, self._newer, News()
-        kept.add(self._older.events, self._older.touched)
+        """Return all buffered events and empty the buffer. Call this when the response is complete."""
+        released, self._older, self._newer = self._older, self._newer, News()
+        released.add(self._older.events, self._older.touched)
         self._older = News()
-        return kept
+        return released
 
 
 class Backlog:
-    """Changes that this peer has yet to decide about, oldest first. After a start this is its whole history."""
+    """Changes that this peer has not processed yet, oldest first. After a start, it can cover the whole history."""
 
     def __init__(self) -> None:
         self._waiting: dict[Touched, None] = {}
@@ -68,30 +67,31 @@ class Backlog:
         return bool(self._waiting)
 
     def add(self, touched: Iterable[Touched]) -> None:
-        """Adds changes; those that wait already keep their place."""
+        """Add changes. Changes that are already queued keep their position."""
         self._waiting.update(dict.fromkeys(in_order(touched)))
 
     def take(self, count: int) -> list[Touched]:
-        """Removes and returns the first `count` changes."""
-        taken = list(islice(self._waiting, count))
-        for each in taken:
-            del self._waiting[each]
-        return taken
+        """Remove and return the first `count` changes."""
+        changes = list(islice(self._waiting, count))
+        for change in changes:
+            del self._waiting[change]
+        return changes
 
 
 def in_order(touched: Iterable[Touched]) -> list[Touched]:
-    """Sorts changes by run and task, so that a peer decides alike after each start."""
-    return sorted(touched, key=lambda each: (each[0], each[1] or ""))
+    """Sort changes by run and task, so that decisions are deterministic across restarts."""
+    return sorted(touched, key=lambda change: (change[0], change[1] or ""))
 
 
 ROUNDS_MAX: Final = 16
 PICKED_UP_MAX: Final = 250
-"""The number of changes from the backlog that one stimulus takes up: some 10 ms of work. A tenth of it while other
-stimuli wait, since one commit covers all of them."""
+"""The number of backlog changes processed per stimulus (about 10 ms of work). Only a tenth of this is processed while
+other stimuli are queued, because they all share one commit.
+"""
 
 
 class Decisions:
-    """Decides at once, or later while more events are about to arrive that may change the decision."""
+    """Makes scheduling decisions, deferring them while incoming events may still change the outcome."""
 
     def __init__(
         self, blob_copies: BlobCopies, scheduler: Scheduler, starter: WorkflowStarter, event_log: EventLog
@@ -105,46 +105,46 @@ class Decisions:
         self._unsettled: set[Touched] = set()
 
     def __bool__(self) -> bool:
-        """Are there changes left to decide about?"""
+        """Return whether any changes are still unprocessed."""
         return bool(self._backlog or self._unsettled)
 
     def hold_back(self, reaction: Reaction) -> None:
-        """Holds back the events of an unfinished answer: the next ones may settle their tasks."""
+        """Buffer the events of an incomplete sync response, because later events may finish their tasks."""
         watched = self._scheduler.watched()
-        at_once = {each for each in reaction.touched if each[0] in watched}
-        ripe = self._answers.add(reaction.learned, reaction.touched - at_once)
-        reaction.learned, reaction.touched = [], at_once | ripe.touched
-        for event in ripe.events:
+        immediate = {change for change in reaction.touched if change[0] in watched}
+        released = self._answers.add(reaction.learned, reaction.touched - immediate)
+        reaction.learned, reaction.touched = [], immediate | released.touched
+        for event in released.events:
             reaction.effects += self._blob_copies.fetches(event, old=True)
 
     def release(self, reaction: Reaction) -> None:
-        """Releases what was held back, since the answer is complete."""
-        kept = self._answers.release()
-        reaction.learned += kept.events
-        reaction.touched |= kept.touched
+        """Release the buffered events after the sync response is complete."""
+        released = self._answers.release()
+        reaction.learned += released.events
+        reaction.touched |= released.touched
 
     def copy_blobs(self, reaction: Reaction) -> None:
-        """Asks for the blobs that others' new events name and this peer keeps."""
-        for event in reaction.learned:  # all at once: a run's end may have come together with its submission
+        """Fetch the blobs of new remote events that this peer has to replicate."""
+        for event in reaction.learned:  # after all are applied: a run's results may arrive together with its submission
             reaction.effects += self._blob_copies.fetches(event)
 
     def put_off(self, touched: set[Touched]) -> None:
-        """Adds changes to the backlog."""
+        """Add changes to the backlog."""
         self._backlog.add(touched)
 
     def decide(self, reaction: Reaction) -> set[RunId]:
-        """Runs the scheduler until it changes nothing more; returns the runs that changed."""
+        """Run the scheduler until it makes no more changes, and return the runs that changed."""
         changed: set[RunId] = set()
         now = reaction.now.monotonic
         reaction.touched |= self._unsettled
-        put_off = self._backlog.take(PICKED_UP_MAX if reaction.idle else PICKED_UP_MAX // 10)
+        deferred = self._backlog.take(PICKED_UP_MAX if reaction.idle else PICKED_UP_MAX // 10)
         for _ in range(ROUNDS_MAX):
-            touched, put_off, reaction.touched = [*put_off, *in_order(reaction.touched)], [], set()
+            touched, deferred, reaction.touched = [*deferred, *in_order(reaction.touched)], [], set()
             changed |= {run for run, _ in touched}
             ops, effects = self._scheduler.consider(touched, now)
-            more_ops, more_effects = self._scheduler.decide(now)
-            reaction.effects += [*effects, *more_effects]
-            self._event_log.write([*ops, *more_ops], reaction)
+            timer_ops, timer_effects = self._scheduler.decide(now)
+            reaction.effects += [*effects, *timer_effects]
+            self._event_log.write([*ops, *timer_ops], reaction)
             if not reaction.touched:
                 break
         self._unsettled = reaction.touched

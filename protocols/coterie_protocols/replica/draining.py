@@ -1,6 +1,7 @@
-"""Lets a member finish what it runs and take nothing new, before a reboot or an upgrade, as its user or an admin wants.
+"""Draining: a member finishes its running tasks and claims no new ones, for example before a reboot or upgrade.
 
-The word of an admin goes straight to the member, which shows in its next announcement that it heeds it.
+The local user or an admin can request it. An admin's request goes directly to the member, which confirms it in its next
+announcement.
 """
 
 from collections.abc import Callable
@@ -21,7 +22,7 @@ from coterie_protocols.sync.messages import DrainWanted
 
 @dataclass(frozen=True, slots=True)
 class Draining:
-    """Serves the peer `me`."""
+    """Handles drain requests for the local peer `me`."""
 
     me: PeerId
     state: State
@@ -31,13 +32,13 @@ class Draining:
     name_of: Callable[[PeerId], str]
 
     def serve(self, request: DrainAsked, reaction: Reaction) -> None:
-        """Does what the user wants, or passes it on to another member; answers the request."""
-        wanted = DrainWanted(request.on, request.keep)
+        """Apply the user's request, or forward it to the member that it names, and respond."""
+        message = DrainWanted(request.on, request.keep)
         error: UserError | None = None
         if request.member == self.me:
-            self._do(wanted, self.me, reaction)
+            self._do(message, self.me, reaction)
         elif (error := self._objection(request.member)) is None:
-            reaction.effects.append(Send(request.member, encode_message(wanted)))
+            reaction.effects.append(Send(request.member, encode_message(message)))
         reaction.effects.append(Answer(request.request, None, error))
 
     def _objection(self, member: PeerId) -> UserError | None:
@@ -45,28 +46,28 @@ class Draining:
             return NotFound(f"no member {member}", "see: coterie peer list")
         name = self.name_of(member)
         if not self.state.authority.may(self.me, "admin"):
-            return NotAllowed(f"only an admin may ask that of {name}", f"do it on {name}: coterie peer drain")
+            return NotAllowed(f"only an admin may drain or resume {name}", f"run this on {name}: coterie peer drain")
         if not self.presence.reaches(member):
-            return TryLater(f"{name} is not connected to this machine", f"do it on {name}: coterie peer drain")
+            return TryLater(f"{name} is not connected to this machine", f"run this on {name}: coterie peer drain")
         return None
 
-    def hear(self, member: PeerId, wanted: DrainWanted, reaction: Reaction) -> None:
-        """Heeds an admin."""
+    def hear(self, member: PeerId, message: DrainWanted, reaction: Reaction) -> None:
+        """Apply a drain request from another member, if that member is an admin."""
         if self.state.authority.may(member, "admin"):
-            self._do(wanted, member, reaction)
+            self._do(message, member, reaction)
 
-    def _do(self, wanted: DrainWanted, by: PeerId, reaction: Reaction) -> None:
-        self.set(wanted.on)
-        if wanted.on:
-            reaction.ops += self.scheduler.drop_unstarted("the machine takes nothing new")
-        reaction.effects += [Drain(wanted.on, wanted.keep, by), Changed(None)]
+    def _do(self, message: DrainWanted, by: PeerId, reaction: Reaction) -> None:
+        self.set(message.on)
+        if message.on:
+            reaction.ops += self.scheduler.drop_unstarted("the machine is draining")
+        reaction.effects += [Drain(message.on, message.keep, by), Changed(None)]
 
     def set(self, on: bool) -> None:
-        """Claims nothing more, or goes on claiming; the next announcement tells the others."""
+        """Stop or resume claiming tasks, and announce the change."""
         self.scheduler.candidates.draining = on
         self.show()
 
     def show(self) -> None:
-        """Has the next announcement tell whether this peer takes anything new."""
+        """Schedule an announcement that reports whether this peer claims new tasks."""
         self.announcer.draining = self.scheduler.candidates.paused
         self.announcer.want()

@@ -1,4 +1,4 @@
-"""Sends sync requests for missing events, answers those of others, and handles the end of an answer."""
+"""Event synchronization: sends sync requests, responds to those of other peers, and handles completed responses."""
 
 from typing import Final
 
@@ -26,16 +26,20 @@ from coterie_protocols.sync.messages import (
 )
 from coterie_protocols.sync.sync import Recovery, Sync, answer
 
-TOO_OLD: Final = "the others have forgotten old history, which this release of Coterie needs; install a newer one here"
+TOO_OLD: Final = (
+    "the other members have pruned old history that this release of Coterie needs; upgrade Coterie on this machine"
+)
 
-NO_WORD: Final = "nobody vouches for what is left of old history; that is mended once an admin's machine is up"
+NO_WORD: Final = (
+    "the pruned history has no valid checkpoint; this is fixed automatically once an admin's machine is online"
+)
 
 OWN_MAX: Final = 100
-"""The events that a newcomer may have written while nobody answered."""
+"""The number of events that a joining peer may write before its first sync response and still be considered new."""
 
 
 class EventExchange:
-    """Synchronises the clock with those of other peers. `Sync` decides when to ask; this class decides whom."""
+    """Synchronizes the clock with other peers. `Sync` decides when to send a request; this class chooses the peer."""
 
     def __init__(
         self,
@@ -46,7 +50,7 @@ class EventExchange:
         presence: Presence,
         scheduler: Scheduler,
         recovery: Recovery,
-        excerpts: Excerpts,
+        partial_snapshots: Excerpts,
     ) -> None:
         self._me = me
         self._sync = sync
@@ -55,94 +59,100 @@ class EventExchange:
         self._presence = presence
         self._scheduler = scheduler
         self._recovery = recovery
-        self._excerpts = excerpts
+        self._excerpts = partial_snapshots
         self._missed: frozenset[Cid] = frozenset()
         self._rumour: tuple[Cid, ...] = ()
         self._signed_at = float("-inf")
-        self._unproven: dict[PeerId, float] = {}  # the peer that we asked -> our last sign of life before
+        self._unproven: dict[PeerId, float] = {}  # queried peer -> time of our last heartbeat before the request
         self._is_new: bool | None = None
-        """Did this peer know nothing when it first asked, and has nobody told it all since?"""
+        """Whether this peer had no history at its first request and has not received a complete response since."""
         self._asked_for_excerpt: PeerId | None = None
 
     def ask(self, peer: PeerId, reaction: Reaction, *, beside: bool = False) -> bool:
-        """Asks a peer for the events that we lack, unless a request is open; for `beside` see `Sync.begin`.
+        """Request missing events from a peer, unless a request is already open. For `concurrent`, see `Sync.begin`.
 
-        A newcomer asks the first admin in any case, since only from one of them it takes an excerpt.
+        A joining peer always sends a request to the first admin, because it accepts a partial snapshot only from an
+        admin.
         """
         if self._is_new is None:
             self._is_new = self._knows_only_entries()
-        excerpt = self._is_new and not self._awaits_excerpt() and self._state.authority.may(peer, "admin")
-        begun = self._sync.begin(peer, reaction.now.monotonic, beside=beside or excerpt)
-        if begun:
+        wants_snapshot = self._is_new and not self._awaits_excerpt() and self._state.authority.may(peer, "admin")
+        started = self._sync.begin(peer, reaction.now.monotonic, beside=beside or wants_snapshot)
+        if started:
             self._unproven.setdefault(peer, self._signed_at)
-            self._asked_for_excerpt = peer if excerpt else self._asked_for_excerpt
-            request = SyncRequest(shortened(self._clock.frontier), self._clock.fingerprint, excerpt=excerpt)
+            self._asked_for_excerpt = peer if wants_snapshot else self._asked_for_excerpt
+            request = SyncRequest(shortened(self._clock.frontier), self._clock.fingerprint, excerpt=wants_snapshot)
             reaction.effects.append(Send(peer, encode_message(request)))
-        return begun
+        return started
 
     def _knows_only_entries(self) -> bool:
-        """Does this peer know of others only how they entered, and has it hardly written anything itself?"""
-        return all(tip.seq <= (OWN_MAX if by == self._me else 1) for by, tip in self._clock.frontier.items())
+        """Return whether this peer has only the entries of other peers, and few events of its own."""
+        return all(tip.seq <= (OWN_MAX if author == self._me else 1) for author, tip in self._clock.frontier.items())
 
     def _awaits_excerpt(self) -> bool:
         return self._asked_for_excerpt is not None and self._sync.is_asked(self._asked_for_excerpt)
 
     def takes_excerpt_of(self, peer: PeerId) -> bool:
-        """May the peer answer by an excerpt? Only an admin may, and only while this peer has nothing to lose."""
+        """Return whether to accept a partial snapshot from the peer: only from the queried admin, and only while
+        new.
+        """
         return bool(self._is_new) and peer == self._asked_for_excerpt and self._sync.is_asked(peer)
 
     def ask_anew(self, reaction: Reaction) -> None:
-        """Ends the answers that are under way by newer questions: most of what they bring is of no use any more."""
+        """Replace the open requests with new ones, because most of their responses would now be redundant."""
         for peer in self._sync.asked:
             self._sync.end(peer)
             self.ask(peer, reaction, beside=True)
 
     def ask_for_all(self, reaction: Reaction) -> None:
-        """Asks a member as a newcomer does: if that has forgotten, we take its clock over."""
+        """Send a request with an empty frontier. If the responder has pruned events, its clock replaces ours."""
         peer = self._sync.choose(self._presence.connected(self._state.members))
         if peer is not None and self._sync.begin(peer, reaction.now.monotonic, beside=True):
             reaction.effects.append(Send(peer, encode_message(SyncRequest((), bytes(32)))))
 
     def ask_anybody(self, reaction: Reaction, but: PeerId | None = None, *, beside: bool = False) -> bool:
-        """Asks a connected member; `but` only if there is no other."""
+        """Request events from a connected member, choosing `avoid` only if there is no other."""
         peers = self._presence.connected(self._state.members)
         chosen = self._sync.choose([peer for peer in peers if peer != but] or peers)
         return chosen is not None and self.ask(chosen, reaction, beside=beside)
 
     def ask_when_due(self, reaction: Reaction) -> None:
-        """Asks again where nobody answered, and also at regular intervals, since gossip may lose events."""
+        """Retry requests that timed out, and send periodic anti-entropy requests because gossip can lose events."""
         now = reaction.now.monotonic
-        if any([self._sync.expired(now), self._sync.round_due(now)]):  # both, after a sleep of the machine
+        if any([self._sync.expired(now), self._sync.round_due(now)]):  # evaluate both: after a suspend, both are due
             self.ask_anybody(reaction, beside=True)
 
     def look_for(self, heads: tuple[Cid, ...], peer: PeerId, reaction: Reaction) -> None:
-        """Asks for those heads that `peer` announced and we lack."""
+        """Request events if `peer` announced heads that we do not have."""
         if all(self._clock.knows(head) for head in heads):
             return
-        near = self._presence.reaches(peer)
-        asked = self.ask(peer, reaction) if near else self.ask_anybody(reaction)
-        if not asked:  # the open answer may bring them; else we ask once it is complete
+        is_connected = self._presence.reaches(peer)
+        requested = self.ask(peer, reaction) if is_connected else self.ask_anybody(reaction)
+        if not requested:  # the open request may deliver them; otherwise retry when it completes
             self._rumour = heads
 
     def answer(self, peer: PeerId, request: SyncRequest, reaction: Reaction) -> None:
-        """Sends a peer the events that it lacks, and in the same message asks for those that only it has."""
+        """Send a peer the events that it lacks, and in the same response request the events that only it has."""
         now = reaction.now.monotonic
-        has_more = self._lacks_something_of(request)
-        if request.have and not has_more:  # we lost no tail either; only a newcomer, who has nothing, can't tell
+        has_unknown_events = self._lacks_something_of(request)
+        if request.have and not has_unknown_events:  # our log is complete; an empty frontier would not prove that
             self._recovery.end(now)
-        favour = has_more and self._sync.begin(peer, now)
-        excerpt = self._excerpts.make(peer, reaction.now.wall_ms, reply_wanted=favour) if request.excerpt else None
-        if excerpt is not None:
-            reaction.effects.append(excerpt)
+        wants_reply = has_unknown_events and self._sync.begin(peer, now)
+        snapshot = (
+            self._excerpts.make(peer, reaction.now.wall_ms, reply_wanted=wants_reply) if request.excerpt else None
+        )
+        if snapshot is not None:
+            reaction.effects.append(snapshot)
             return
-        self._tell(peer, request.have, request.fingerprint, reaction, reply_wanted=favour)
+        self._tell(peer, request.have, request.fingerprint, reaction, reply_wanted=wants_reply)
 
     def _tell(
         self, peer: PeerId, have: ShortFrontier, fingerprint: bytes, reaction: Reaction, *, reply_wanted: bool
     ) -> None:
-        """Sends what a peer lacks, or where a part of that is forgotten, the whole clock.
+        """Send the events that a peer lacks, or the whole clock if some of them have been pruned.
 
-        A peer with an excerpt does not answer members that lack a part of that: they ask somebody else.
+        A peer that has only a partial snapshot does not respond to members that lack events below its horizon. They
+        retry with another member.
         """
         if not self._clock.cut.is_behind(have):
             reaction.effects.append(answer(peer, have, fingerprint, self._clock, reply_wanted=reply_wanted))
@@ -152,54 +162,63 @@ class EventExchange:
             reaction.effects.append(SendEvents(peer, (), reply_wanted, but_old=True))
 
     def answer_in_parts(self, peer: PeerId, request: AllWanted, reaction: Reaction) -> None:
-        """Sends a part of the whole clock to a newcomer that works with an excerpt."""
-        has_cut = bool(self._clock.cut)
-        if self._clock.excerpt is None and (request.after or not has_cut or self._hand_over(peer, reaction)):
-            reaction.effects.append(SendPart(peer, request.after, but_old=has_cut))
+        """Send one chunk of the full clock to a joining peer that has a partial snapshot."""
+        is_pruned = bool(self._clock.cut)
+        if self._clock.excerpt is None and (request.after or not is_pruned or self._hand_over(peer, reaction)):
+            reaction.effects.append(SendPart(peer, request.after, but_old=is_pruned))
 
     def _hand_over(self, peer: PeerId, reaction: Reaction) -> bool:
-        """Tells a peer that lacks what is forgotten by which checkpoints. Returns whether it understands that."""
-        told = self._presence.sighting(peer).announcement
+        """Send the checkpoints by which we pruned to a peer that lacks pruned events.
+
+        Return False and send a rejection instead if the peer does not support them, or if no checkpoint is effective.
+        """
+        announcement = self._presence.sighting(peer).announcement
         events = map(self._clock.stored, self._state.vouchers(CHECKPOINTS_SHOWN_MAX))
-        found = [event for event in events if event is not None]
-        in_parts = any(isinstance(op, CutPart) for event in found for op in event.ops)
-        needed = KNOWS_CUT_PARTS if in_parts else HEEDS_CHECKPOINTS
-        if told is not None and told.version < needed:
+        checkpoint_events = [event for event in events if event is not None]
+        in_parts = any(isinstance(op, CutPart) for event in checkpoint_events for op in event.ops)
+        required_version = KNOWS_CUT_PARTS if in_parts else HEEDS_CHECKPOINTS
+        if announcement is not None and announcement.version < required_version:
             reaction.effects.append(Send(peer, encode_message(JoinRefused(TOO_OLD))))
             return False
-        if not found:
+        if not checkpoint_events:
             reaction.effects.append(Send(peer, encode_message(JoinRefused(NO_WORD))))
             return False
-        for start in range(0, len(found), CHECKPOINTS_SHOWN_MAX):
-            shown = Forgotten(tuple(event.data for event in found[start : start + CHECKPOINTS_SHOWN_MAX]))
-            reaction.effects.append(Send(peer, encode_message(shown)))
+        for start in range(0, len(checkpoint_events), CHECKPOINTS_SHOWN_MAX):
+            message = Forgotten(tuple(event.data for event in checkpoint_events[start : start + CHECKPOINTS_SHOWN_MAX]))
+            reaction.effects.append(Send(peer, encode_message(message)))
         return True
 
     def _lacks_something_of(self, request: SyncRequest) -> bool:
-        """Has the other peer events that we lack? A fork that only it knows shows in the next round of anti-entropy."""
+        """Return whether the requester has events that we lack.
+
+        A fork that only the requester knows is detected in the next anti-entropy round.
+        """
         if request.fingerprint == self._clock.fingerprint:
             return False
         return bool(self._clock.forks) or self._clock.lacks(request.have)
 
     def answered(self, peer: PeerId, message: SyncDone, reaction: Reaction) -> None:
-        """Handles a complete answer, and asks again if events are still missing."""
+        """Handle the end of a sync response, and send another request if events are still missing."""
         self._sync.end(peer)
         self._is_new = False
-        if (signed_at := self._unproven.pop(peer, None)) is not None:
-            self._scheduler.held.renew(signed_at)
+        if (announced_at := self._unproven.pop(peer, None)) is not None:
+            self._scheduler.held.renew(announced_at)
         self._recovery.end(reaction.now.monotonic)
         if message.reply_wanted:
             self._tell(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
         missing = frozenset(self._clock.missing())
-        if missing - self._missed:  # parents that a liar made up must not be asked for without end
+        if missing - self._missed:  # only newly missing parents: fabricated ones must not cause endless requests
             self.ask_anybody(reaction, but=peer)
         self._missed = missing
-        rumour, self._rumour = self._rumour, ()
-        if not all(self._clock.knows(head) for head in rumour):
+        unknown_heads, self._rumour = self._rumour, ()
+        if not all(self._clock.knows(head) for head in unknown_heads):
             self.ask_anybody(reaction, but=peer)
 
     def announced(self, reaction: Reaction) -> None:
-        """Notes our own announcement. Only an answer proves that others hear us, and renews our leases."""
+        """Record that we sent an announcement.
+
+        Our leases are renewed only by a later sync response, which proves that another member can hear us.
+        """
         self._signed_at = reaction.now.monotonic
         if len(self._state.members) == 1:
             self._scheduler.held.renew(self._signed_at)
@@ -207,6 +226,6 @@ class EventExchange:
             self.ask_anybody(reaction, beside=True)
 
     def forget(self, peer: PeerId) -> None:
-        """Drops the open request to a peer whose last connection is gone."""
+        """Drop the open request to a peer that has disconnected."""
         self._sync.forget(peer)
         self._unproven.pop(peer, None)

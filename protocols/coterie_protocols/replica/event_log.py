@@ -1,7 +1,7 @@
-"""Takes in the events of others, and writes those of this peer. No event enters a replica in any other way.
+"""Ingests remote events and writes local ones. This is the only way for an event to enter a replica.
 
-Each event goes into the clock and the state. Its `Save` effect comes before all effects that follow from it. Of many
-heads the live member with the least id makes one, by an empty event over them.
+Each event is applied to the clock and the state. Its `Save` effect precedes all effects that it causes. When there are
+too many heads, the online member with the least peer id merges them with an empty event.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ from coterie_protocols.scheduling.state import State, Touched
 
 
 class EventLog:
-    """Keeps clock, state, credentials and announcer in step."""
+    """Keeps the clock, the state, the credentials and the announcer consistent with each other."""
 
     def __init__(
         self, key: SigningKey, clock: Clock, state: State, credentials: Credentials, announcer: Announcer
@@ -36,7 +36,7 @@ class EventLog:
         self._announcer = announcer
 
     def restore(self, events: Iterable[bytes]) -> None:
-        """Takes in the events that this peer stored earlier; they were verified before."""
+        """Load the events that this peer stored earlier. Their signatures are not verified again."""
         for data in events:
             event = decode_event_untrusted(data, verify=False)
             self._clock.restore(event)
@@ -44,47 +44,51 @@ class EventLog:
             self._state.unload_ended(saved=True)
 
     def learn(self, events: Iterable[bytes], reaction: Reaction, *, answered: bool = False) -> None:
-        """Takes in the events that a member sent, be it as an answer. Raises BadMessage."""
+        """Ingest events that a member sent, optionally as part of a sync response. Raise BadMessage if one is
+        invalid.
+        """
         for data in events:
             cid = event_cid(hashlib.sha256(data).digest())
-            if answered or not self._clock.recalls(cid):  # gossip brings an event more than once
+            if answered or not self._clock.recalls(cid):  # gossip delivers duplicates
                 self.take_in(self.read(data, reaction), reaction, answered=answered)
 
     def read(self, data: bytes, reaction: Reaction) -> Event:
-        """Decodes an event, and verifies its signature unless that was done before. Raises BadMessage."""
+        """Decode an event and verify its signature, unless it was already verified. Raise BadMessage if it is
+        invalid.
+        """
         digest = hashlib.sha256(data).digest()
         is_checked = digest in reaction.signed.digests or self._clock.recalls(event_cid(digest))
         return decode_event_untrusted(data, verify=not is_checked)
 
     def take_in(self, event: Event, reaction: Reaction, *, answered: bool = False) -> None:
-        """Inserts an event, and those that waited for it, into clock and state. Raises BadMessage."""
+        """Apply an event, and the pending events that it unblocks. Raise BadMessage if it is invalid."""
         for inserted in self._clock.insert(event, answered=answered):
             self._take(inserted, reaction)
             reaction.learned.append(inserted)
 
     def write(self, ops: Iterable[Op], reaction: Reaction) -> None:
-        """Writes the ops, in as few events as have room for them."""
+        """Write the ops in as few events as possible."""
         for batch in batches(ops):
             self.write_one(batch, reaction)
 
     def write_one(self, ops: tuple[Op, ...], reaction: Reaction, over: Collection[Cid] = ()) -> Event:
-        """Writes one event, which the next announcement shows. `over` are among its parents in any case."""
+        """Write one event and add it to the next announcement. Its parents always include `required_parents`."""
         event = self.write_untold(ops, reaction, over)
         self._announcer.add(event.data)
         return event
 
     def write_over(self, entries: Collection[Cid], reaction: Reaction) -> None:
-        """Writes an event without ops that names these entries among its parents."""
+        """Write an event without ops that has these entries among its parents."""
         self.write_one((), reaction, entries)
 
-    def write_untold(self, ops: tuple[Op, ...], reaction: Reaction, over: Collection[Cid] = ()) -> Event:
-        """Writes one event, for `tell_together`."""
-        event = self._clock.write(self._key, ops, reaction.now.wall_ms, over)
+    def write_untold(self, ops: tuple[Op, ...], reaction: Reaction, required_parents: Collection[Cid] = ()) -> Event:
+        """Write one event without announcing it. Pass it to `announce_together` afterward."""
+        event = self._clock.write(self._key, ops, reaction.now.wall_ms, required_parents)
         self._take(event, reaction)
         return event
 
     def tell_together(self, events: Iterable[Event]) -> None:
-        """Has the next announcement show all of these events, or where there is no room for all, none of them."""
+        """Add all of these events to the next announcement, or none of them if they do not all fit."""
         self._announcer.add_together([event.data for event in events])
 
     def _take(self, event: Event, reaction: Reaction) -> None:
@@ -106,7 +110,7 @@ HEADS_PATIENCE_S: Final = 5.0
 
 
 class HeadMerger:
-    """Knows since when there are more than `HEADS_MAX` heads. Times are monotonic seconds."""
+    """Tracks how long the clock has had more than `HEADS_MAX` heads. Times are monotonic seconds."""
 
     def __init__(self, me: PeerId, clock: Clock, state: State, presence: Presence) -> None:
         self._me = me
@@ -116,17 +120,17 @@ class HeadMerger:
         self._since: float | None = None
 
     def is_due(self, now: float, *, may_write: bool) -> bool:
-        """Is this peer to write the merging event now?"""
+        """Return whether this peer should write the merge event now."""
         if len(self._clock.sound_heads) <= HEADS_MAX:
             self._since = None
         elif self._since is None:
             self._since = now
         elif now >= self.deadline() and may_write:
             self._since = now
-            others = [peer for peer in self._state.members if self._presence.alive(peer)]
-            return self._me == min([self._me, *others])
+            online = [peer for peer in self._state.members if self._presence.alive(peer)]
+            return self._me == min([self._me, *online])
         return False
 
     def deadline(self) -> float:
-        """The time at which the heads are merged; infinity while there are few."""
+        """Return the time at which the heads are due to be merged, or infinity if there are few enough."""
         return float("inf") if self._since is None else self._since + HEADS_PATIENCE_S

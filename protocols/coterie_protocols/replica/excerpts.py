@@ -1,4 +1,4 @@
-"""Makes excerpts of the clock, so that a newcomer works at once, however long the clock is (`clock/excerpt.py`)."""
+"""Builds partial snapshots of the clock, so that a joining peer can start working regardless of the history's size."""
 
 from collections import Counter
 from typing import Final
@@ -17,78 +17,81 @@ from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FRAME_BYTES_MAX
 
 EVENTS_MIN: Final = 2_000
-"""A clock with fewer events comes as a whole: that is half a second of work."""
+"""A clock with fewer events is sent in full, which takes about half a second to process."""
 SHARE_MAX: Final = 4
-"""An excerpt has at most one in so many events of its clock: else the whole clock is less work than both."""
+"""The minimum ratio of events in the clock to events in the snapshot. Below it, sending only the clock is cheaper."""
 ENDED_RUNS: Final = 20
-"""The newest ended runs that are in it, for people."""
+"""The number of recently finished runs that are included for display."""
 
 
 class Excerpts:
-    """The excerpts of this peer's clock."""
-
     def __init__(self, clock: Clock, state: State, credentials: Credentials) -> None:
         self._clock = clock
         self._state = state
         self._credentials = credentials
 
     def make(self, peer: PeerId, wall_ms: int, *, reply_wanted: bool) -> SendExcerpt | None:
-        """An excerpt for `peer`. None where the whole clock does as well, or something hangs on old events.
+        """Build a partial snapshot for `peer`.
 
-        A peer with an excerpt makes another one of that, so that newcomers work while nobody else is up.
+        Return None if the full clock is about as cheap, or if the state depends on events that would be omitted. A peer
+        that itself has only a partial snapshot builds one from it, so that peers can join while no other member is
+        online.
         """
-        clock, cut = self._clock, {author: tip.seq for author, tip in self._clock.frontier.items()}
-        has_all = clock.excerpt is None
-        if clock.forks or (has_all and clock.count < EVENTS_MIN):
+        clock, horizon = self._clock, {author: tip.seq for author, tip in self._clock.frontier.items()}
+        has_full_clock = clock.excerpt is None
+        if clock.forks or (has_full_clock and clock.count < EVENTS_MIN):
             return None
-        heads, kept = clock.heads, self._kept()
-        if any(run.is_disputed(self._state.authority) for run in kept):
+        heads, included = clock.heads, self._kept()
+        if any(run.is_disputed(self._state.authority) for run in included):
             return None
-        events = self._events(kept)
-        if has_all and len(events) * SHARE_MAX > clock.count:
+        events = self._events(included)
+        if has_full_clock and len(events) * SHARE_MAX > clock.count:
             return None
-        if len(cut) > AUTHORS_MAX or len(heads) > HEADS_MAX or len(kept) > RUNS_MAX:
+        if len(horizon) > AUTHORS_MAX or len(heads) > HEADS_MAX or len(included) > RUNS_MAX:
             return None
-        excerpt = Excerpt(
-            cut=cut,
+        snapshot = Excerpt(
+            cut=horizon,
             lamport=heads[0].lamport,
             time_ms=wall_ms,
-            lasting=clock.sum_of_lasting(cut),
+            lasting=clock.sum_of_lasting(horizon),
             heads=tuple(head.cid for head in heads),
-            runs=self._runs_but(kept),
-            kept=frozenset(run.id for run in kept),
+            runs=self._runs_but(included),
+            kept=frozenset(run.id for run in included),
         )
-        if len(encode_message(excerpt)) > FRAME_BYTES_MAX:
+        if len(encode_message(snapshot)) > FRAME_BYTES_MAX:
             return None
-        return SendExcerpt(peer, excerpt, tuple(sorted(events)), reply_wanted)
+        return SendExcerpt(peer, snapshot, tuple(sorted(events)), reply_wanted)
 
     def _kept(self) -> list[Run]:
-        """The runs that go on, those that they repeat, the newest of the others, and the rivals of all these.
+        """Select the runs in progress, the runs that they repeat, and the most recently finished runs.
 
-        Of several runs for one occasion another one may count later than now.
+        Runs that share a trigger key with any of these are included too, because the winning run for a key can still
+        change.
         """
         authority = self._state.authority
         runs = [run for run in self._state.runs if not self._state.is_past(run)]
         ended = {run.id: run for run in runs if run.void or (run.has_ended(authority) and run.is_over(authority))}
-        going = [run for run in runs if run.id not in ended]
-        repeated = {run.origin.rerun.run for run in going if run.origin is not None and run.origin.rerun is not None}
+        in_progress = [run for run in runs if run.id not in ended]
+        repeated = {
+            run.origin.rerun.run for run in in_progress if run.origin is not None and run.origin.rerun is not None
+        }
         newest = [run.id for run in ended.values() if not run.void][-ENDED_RUNS:]
-        wanted = {run.id for run in going}.union(repeated, newest)
-        occasions = {run.origin.occasion for run in runs if run.id in wanted and run.origin is not None} - {None}
-        return [run for run in runs if run.id in wanted or (run.origin and run.origin.occasion in occasions)]
+        selected = {run.id for run in in_progress}.union(repeated, newest)
+        trigger_keys = {run.origin.occasion for run in runs if run.id in selected and run.origin is not None} - {None}
+        return [run for run in runs if run.id in selected or (run.origin and run.origin.occasion in trigger_keys)]
 
-    def _events(self, kept: list[Run]) -> set[Cid]:
-        """The events that still count, and the ends of all logs."""
+    def _events(self, included: list[Run]) -> set[Cid]:
+        """Select the events that are still effective, and the last event of each author."""
         clock = self._clock
-        ends = {head.cid for head in clock.heads} | {tip.cid for tip in clock.frontier.values()}
-        entries = {cid for first in clock.entries.values() for cid in first}
-        lasting = clock.lasting.keys() | self._state.lasting() | self._credentials.witnesses()
-        return ends | entries | lasting | {cid for run in kept for cid in run.events()}
+        tips = {head.cid for head in clock.heads} | {tip.cid for tip in clock.frontier.values()}
+        entries = {cid for author_entries in clock.entries.values() for cid in author_entries}
+        retained = clock.lasting.keys() | self._state.lasting() | self._credentials.witnesses()
+        return tips | entries | retained | {cid for run in included for cid in run.events()}
 
-    def _runs_but(self, kept: list[Run]) -> tuple[tuple[str, str, int], ...]:
-        """The number of the other runs of each workflow."""
-        counted, there = Counter(self._clock.cut.runs), {run.id for run in kept}
+    def _runs_but(self, included: list[Run]) -> tuple[tuple[str, str, int], ...]:
+        """Count the runs of each workflow that the snapshot omits."""
+        counts, included_ids = Counter(self._clock.cut.runs), {run.id for run in included}
         for run in self._state.runs:
             if run.origin is not None and run.origin.rerun is None and all(run.origin.file):
-                counted[run.origin.file] += run.id not in there and not self._state.is_past(run)
-        return tuple((*file, count) for file, count in counted.most_common(FILES_MAX))
+                counts[run.origin.file] += run.id not in included_ids and not self._state.is_past(run)
+        return tuple((*file, count) for file, count in counts.most_common(FILES_MAX))

@@ -1,7 +1,7 @@
-"""Parts with those that are no members any more: tells them by whom and when, and ends the connection.
+"""Removal notices: tells former members who removed them and when, then disconnects them.
 
-The event that says so travels along. The removed peer may lack what that follows from, and nobody sends it that any
-more; but it can tell whether the author was an admin who may remove it.
+The notice includes the event that removed the peer. The removed peer may lack that event's ancestors and will not
+receive them, but it can still verify that the author was an admin with the right to remove it.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +20,7 @@ from coterie_protocols.sync.messages import Events, JoinRefused
 
 
 class Farewells:
-    """What the peer `me` says to others when they are removed, and what it does when that happens to itself."""
+    """Sends removal notices to former members, and detects the removal of the local peer `me`."""
 
     def __init__(
         self,
@@ -28,58 +28,60 @@ class Farewells:
         state: State,
         presence: Presence,
         credentials: Credentials,
-        name_of: Callable[[PeerId], str],
+        get_name: Callable[[PeerId], str],
     ) -> None:
         self._me = me
         self._state = state
         self._presence = presence
         self._credentials = credentials
-        self._name_of = name_of
+        self._name_of = get_name
         self._told = set[PeerId]()
         self._is_over = False
 
     def part(self, reaction: Reaction) -> None:
-        """Dismisses the former members that are connected, and notices that this peer is one."""
+        """Notify and disconnect the former members that are connected, or report that this peer has been removed."""
         former = self._state.authority.former
         if not former:
             return
         if self._me in former:
             self._end(former[self._me], reaction)
             return
-        here = set(self._presence.connected(former))
-        for peer in sorted(here - self._told):
+        connected = set(self._presence.connected(former))
+        for peer in sorted(connected - self._told):
             reaction.effects.append(Dismiss(peer, self._farewell(former[peer])))
-        self._told = here
+        self._told = connected
 
     def _farewell(self, former: FormerMember) -> tuple[bytes, ...]:
         event = self._credentials.ending(former.event)
-        reason = f"{in_words(former, self._name_of)}; to come back, join by another invitation"
+        reason = f"{in_words(former, self._name_of)}; to rejoin, use a new invitation"
         return encode_message(Events((event.data,))), encode_message(JoinRefused(reason[:512]))
 
     def hear(self, events: Sequence[bytes], reaction: Reaction) -> None:
-        """Notices a farewell to this peer, also where its event has to wait for others. Raises BadMessage."""
+        """Detect a removal notice for this peer, even if its event is still pending. Raise BadMessage if it is
+        malformed.
+        """
         if len(events) != 1 or self._is_over:
             return
-        event = decode_event_untrusted(events[0], verify=False)  # it was verified when it was taken in
-        if acts := authority_ops(event):
-            then = self._state.authority_with(event.header, *(op for _, op in acts))
-            if self._me in then.former:
-                self._end(then.former[self._me], reaction)
+        event = decode_event_untrusted(events[0], verify=False)  # verified when it was ingested
+        if membership_ops := authority_ops(event):
+            authority = self._state.authority_with(event.header, *(op for _, op in membership_ops))
+            if self._me in authority.former:
+                self._end(authority.former[self._me], reaction)
 
     def _end(self, former: FormerMember, reaction: Reaction) -> None:
         if not self._is_over:
             self._is_over = True
-            said = in_words(former, self._name_of)
-            reaction.effects.append(TellRemoval(said, by_itself=former.by == self._me))
+            description = in_words(former, self._name_of)
+            reaction.effects.append(TellRemoval(description, by_itself=former.by == self._me))
 
 
-def in_words(former: FormerMember, name_of: Callable[[PeerId], str]) -> str:
-    """By whom, when and why a machine was removed."""
+def in_words(former: FormerMember, get_name: Callable[[PeerId], str]) -> str:
+    """Describe who removed this machine, when, and why."""
     try:
-        at = f" at {datetime.fromtimestamp(former.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
+        time_suffix = f" at {datetime.fromtimestamp(former.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
     except (OverflowError, ValueError):
-        at = ""
+        time_suffix = ""
     if former.by == former.member.peer:
-        return f"this machine left the coterie{at}"
+        return f"this machine left the coterie{time_suffix}"
     reason = f": {former.reason}" if former.reason else ""
-    return f"{name_of(former.by)} removed this machine from the coterie{at}{reason}"
+    return f"{get_name(former.by)} removed this machine from the coterie{time_suffix}{reason}"

@@ -1,7 +1,8 @@
-"""Lets the clock forget: heeds checkpoints of admins, and writes them.
+"""Pruning of the clock: applies the checkpoints of admins, and writes new ones.
 
-No peer takes another one's word for how old something is. It heeds a checkpoint once it has known all that lies below
-for a week, unless it is behind, and a member hands it its whole clock.
+A peer does not trust another peer's claim about the age of events. It applies a checkpoint only after it has had all
+events below the horizon for a week. The exception is log replacement, in which a lagging peer adopts a member's whole
+clock.
 """
 
 from collections import Counter
@@ -29,25 +30,27 @@ from coterie_protocols.stimuli import HistoryAged
 from coterie_protocols.sync.messages import HEEDS_CHECKPOINTS, KNOWS_CUT_PARTS, Announcement
 
 KEPT_RUNS: Final = "kept-runs"
-"""The topic of the notes that name runs to be kept."""
+"""The topic of the notes that pin runs."""
 WORTH_IT: Final = 2_000
-"""The least number of events that a checkpoint lets go: some 1.5 MB."""
+"""The minimum number of events that a checkpoint must prune (about 1.5 MB)."""
 SHARE: Final = 50
-"""And at least one in so many of all events: each checkpoint is an event of some kilobytes."""
+"""A checkpoint must also prune at least 1/N of all events, because each checkpoint itself takes several kilobytes."""
 DAY_MS: Final = 86_400_000
 AWAY_MS_MAX: Final = 365 * DAY_MS
-"""So much longer than it remembers a peer waits for members that are away."""
+"""How long, beyond the retention period, pruning waits for an offline member."""
 BORDER_MS: Final = 2 * DAY_MS
-"""Runs that were submitted so soon after what is forgotten may have been cancelled because of it."""
-FORGOTTEN_CAUSE: Final = "what it gave way to is forgotten"
+"""A run submitted within this time after the horizon may have been cancelled because of a pruned run."""
+FORGOTTEN_CAUSE: Final = "superseded by a run that has since been pruned"
 
 
 @dataclass(frozen=True, slots=True)
 class Hindrance:
-    """Why nothing is forgotten: a `member` is `away`, or has an old `release`; a `fork` of its log is too young; or too
-    many old `runs` go on.
+    """The reason why no checkpoint can be written.
 
-    `since_ms` is when the member last had all that this peer had, 0 where nobody knows.
+    `away`: `member` has been offline or out of sync. `release`: `member` runs a release that is too old. `fork`: the
+    log of `member` forked too recently. `runs`: too many old runs must be retained.
+
+    `since_ms` is the time at which the member was last in sync with this peer, or 0 if that is unknown.
     """
 
     why: Literal["away", "release", "fork", "runs"]
@@ -57,7 +60,7 @@ class Hindrance:
 
 @dataclass(slots=True)
 class Forgetting:
-    """What the peer `me` does about checkpoints."""
+    """Applies and writes checkpoints for the local peer `me`."""
 
     me: PeerId
     clock: Clock
@@ -65,7 +68,7 @@ class Forgetting:
     presence: Presence
     credentials: Credentials
     in_step: dict[PeerId, int] = field(default_factory=dict[PeerId, int])
-    """When each member last had all that this peer had (Unix milliseconds); for `me` since when this peer looks."""
+    """When each member last had all our events (Unix milliseconds). For `me`, the time at which tracking started."""
     _doubted: set[Cid] = field(default_factory=set[Cid])
     _looked_at: tuple[HistoryAged | None, Authority | None, tuple[Cid, ...]] = (None, None, ())
     _lasting: tuple[tuple[Checkpoint, ...], set[Cid]] = ((), set())
@@ -73,16 +76,16 @@ class Forgetting:
 
     @property
     def _version_needed(self) -> int:
-        """The least version of an announcement by which a member heeds the next checkpoint."""
+        """The minimum announced version that supports the next checkpoint."""
         return HEEDS_CHECKPOINTS if len(self.clock.frontier) <= PART_AUTHORS_MAX else KNOWS_CUT_PARTS
 
-    def hear(self, peer: PeerId, said: Announcement, wall_ms: int) -> None:
-        """Notes whether a member has all that this peer has."""
-        if said.version >= self._version_needed and said.fingerprint == self.clock.fingerprint:
+    def hear(self, peer: PeerId, announcement: Announcement, wall_ms: int) -> None:
+        """Record the time if the announcement shows that the member is in sync with this peer."""
+        if announcement.version >= self._version_needed and announcement.fingerprint == self.clock.fingerprint:
             self.in_step[peer] = wall_ms
 
     def age(self, aged: HistoryAged, reaction: Reaction, *, may_write: bool = True) -> None:
-        """Takes in how old the history is; writes a checkpoint where that is due."""
+        """Update the age of the history, and write a checkpoint if one is due."""
         self._aged = aged
         self.in_step.setdefault(self.me, reaction.now.wall_ms)
         if may_write and (checkpoint := self._due()) is not None:
@@ -90,15 +93,15 @@ class Forgetting:
             reaction.ops += [*self._settle(written, reaction), *parts, written]
 
     def heed(self, reaction: Reaction) -> bool:
-        """Forgets what known checkpoints say, as far as it is old.
+        """Apply the known checkpoints whose events are old enough.
 
-        Returns whether one of them is wrong by what this peer knows: others may agree all the same, if this one alone
-        has a branch of some log.
+        Return whether a checkpoint's fingerprint newly disagrees with our events. The checkpoint can still be correct
+        for other peers, if only this peer has a particular branch of a forked log.
         """
-        looked_at = self._aged, self.state.authority, tuple(self.state.checkpoints)
-        if all(new is old or new == old for new, old in zip(looked_at, self._looked_at, strict=True)):
+        inputs = self._aged, self.state.authority, tuple(self.state.checkpoints)
+        if all(new is old or new == old for new, old in zip(inputs, self._looked_at, strict=True)):
             return False
-        doubts = False
+        has_mismatch = False
         for header, op in list(self.state.checkpoints.values()):
             if not self._has_known(op) or (self.clock.cut.includes(op) and self._is_vouched_for()):
                 continue
@@ -106,124 +109,134 @@ class Forgetting:
                 self._forget(op, reaction)
             elif header.cid not in self._doubted and self.state.authority.allows(header, "admin"):
                 self._doubted.add(header.cid)
-                doubts = True
+                has_mismatch = True
         self._looked_at = self._aged, self.state.authority, tuple(self.state.checkpoints)
-        return doubts
+        return has_mismatch
 
     def _has_known(self, op: Checkpoint) -> bool:
-        """Is all below old for this peer too?"""
-        known = self._aged.known
-        return op.time_ms <= self._aged.known_ms and all(seq <= known.get(by, 0) for by, seq in op.cut.items())
+        """Return whether this peer has had all events below the checkpoint's horizon for long enough."""
+        old_seqs = self._aged.known
+        return op.time_ms <= self._aged.known_ms and all(
+            seq <= old_seqs.get(author, 0) for author, seq in op.cut.items()
+        )
 
     def _forget(self, op: Checkpoint, reaction: Reaction) -> None:
         reaction.touched |= self.state.forget(op)
         reaction.effects.append(Forget())
 
     def _settle(self, op: Checkpoint, reaction: Reaction) -> list[Cancel]:
-        """Forgets, and cancels by name what had ended for a reason that is forgotten now: nothing may begin again."""
+        """Prune, and return explicit cancels for runs whose reason for ending was pruned, so that they do not
+        restart.
+        """
         authority = self.state.authority
-        late = [run for run in self.state.runs if self._is_at_border(run, op) and run.has_ended(authority)]
+        at_risk = [run for run in self.state.runs if self._is_at_border(run, op) and run.has_ended(authority)]
         self._forget(op, reaction)
-        for run in late:
+        for run in at_risk:
             run.forget_all()
-        left = [run for run in late if self.state.run(run.id) is run]
-        return [Cancel(run.id, FORGOTTEN_CAUSE) for run in left if not run.has_ended(self.state.authority)]
+        remaining = [run for run in at_risk if self.state.run(run.id) is run]
+        return [Cancel(run.id, FORGOTTEN_CAUSE) for run in remaining if not run.has_ended(self.state.authority)]
 
     def _is_at_border(self, run: Run, op: Checkpoint) -> bool:
-        """May what is forgotten be the cause of the end of a run that stays?"""
+        """Return whether a run may have ended because of events that the checkpoint prunes."""
         if run.origin is None or not (run.void or run.has_cancels):
             return False
         return bool(run.void) or run.origin.submitted_ms <= op.time_ms + BORDER_MS
 
     def _due(self) -> Checkpoint | None:
-        """The checkpoint that this peer is to write now."""
+        """Return the checkpoint that this peer should write now, if any."""
         if not self.state.authority.may(self.me, "admin"):
             return None
         if self.clock.cut and not self._is_vouched_for():
             return self._renewed()
         if not self._is_worth_it() or self.held_up_by() is not None:
             return None
-        cut, old = self.clock.cut.seqs, self._aged.old
-        seqs = {author: max(cut.get(author, 0), old.get(author, 0)) for author in {**cut, **old}}
-        lasting, kept = self.clock.sum_of_lasting(seqs), frozenset(self._kept())
-        return _fitting(Checkpoint(seqs, self._aged.old_lamport, self._aged.old_ms, lasting, self._runs(), kept))
+        horizon, old_seqs = self.clock.cut.seqs, self._aged.old
+        seqs = {author: max(horizon.get(author, 0), old_seqs.get(author, 0)) for author in {**horizon, **old_seqs}}
+        fingerprint, retained = self.clock.sum_of_lasting(seqs), frozenset(self._kept())
+        return _fitting(
+            Checkpoint(seqs, self._aged.old_lamport, self._aged.old_ms, fingerprint, self._runs(), retained)
+        )
 
     def _is_worth_it(self) -> bool:
-        """Is there enough that is old, and not forgotten yet?"""
-        cut = self.clock.cut.seqs
-        new = sum(max(0, seq - cut.get(author, 0)) for author, seq in self._aged.old.items())
-        return new >= max(WORTH_IT, self.clock.count // SHARE)
+        """Return whether enough old events remain unpruned to justify a checkpoint."""
+        horizon = self.clock.cut.seqs
+        prunable = sum(max(0, seq - horizon.get(author, 0)) for author, seq in self._aged.old.items())
+        return prunable >= max(WORTH_IT, self.clock.count // SHARE)
 
     def _is_vouched_for(self) -> bool:
-        """Does a checkpoint still count by which this peer has forgotten? Its author's word may be void by now."""
+        """Return whether an applied checkpoint is still effective. Its author may have lost the admin role since."""
         return bool(self.state.vouchers(1))
 
     def _renewed(self) -> Checkpoint | None:
-        """The cut of this peer in its own words: else no newcomer could take the clock over."""
-        cut = self.clock.cut
-        runs = tuple((*file, count) for file, count in Counter(cut.runs).most_common(FILES_MAX))
-        lasting = self.clock.sum_of_lasting(cut.seqs)
-        return _fitting(Checkpoint(dict(cut.seqs), cut.lamport, cut.time_ms, lasting, runs, cut.kept))
+        """Build a checkpoint for the current horizon. Without an effective one, joining peers cannot adopt the
+        clock.
+        """
+        horizon = self.clock.cut
+        runs = tuple((*file, count) for file, count in Counter(horizon.runs).most_common(FILES_MAX))
+        fingerprint = self.clock.sum_of_lasting(horizon.seqs)
+        return _fitting(
+            Checkpoint(dict(horizon.seqs), horizon.lamport, horizon.time_ms, fingerprint, runs, horizon.kept)
+        )
 
     def held_up_by(self) -> Hindrance | None:
-        """What keeps this peer from writing a checkpoint, though there is much that is old."""
+        """Return what prevents a checkpoint, or None if nothing does or there is too little to prune."""
         if not self._is_worth_it():
             return None
         if self._aged.branches:
             return Hindrance("fork", min(self._aged.branches))
         for member in sorted(self.state.members.keys() - {self.me}):
-            told = self.presence.sighting(member).announcement
-            if told is not None and told.version < self._version_needed:
+            announcement = self.presence.sighting(member).announcement
+            if announcement is not None and announcement.version < self._version_needed:
                 return Hindrance("release", member)
-            if member not in self._aged.old:  # it came later, and has nothing old of its own
+            if member not in self._aged.old:  # it joined later and has no old events
                 continue
-            seen_ms = self.in_step.get(member, 0)
-            if seen_ms < self._aged.old_ms < AWAY_MS_MAX + (seen_ms or self.in_step.get(self.me, 0)):
-                return Hindrance("away", member, seen_ms)
+            in_sync_ms = self.in_step.get(member, 0)
+            if in_sync_ms < self._aged.old_ms < AWAY_MS_MAX + (in_sync_ms or self.in_step.get(self.me, 0)):
+                return Hindrance("away", member, in_sync_ms)
         return Hindrance("runs") if len(self._kept()) > KEPT_RUNS_MAX else None
 
     def _is_old(self, run: Run) -> bool:
         return run.origin is not None and run.origin.seq <= self._aged.old.get(run.origin.submitter, 0)
 
     def _kept(self) -> set[RunId]:
-        """The old runs that stay: what goes on or ended lately, what such a run repeats, and what somebody keeps."""
-        authority, wanted = self.state.authority, self.state.notes(KEPT_RUNS)
-        kept = set[RunId]()
+        """Select the old runs to retain: in progress, recently finished, repeated by a rerun in progress, or pinned."""
+        authority, pinned = self.state.authority, self.state.notes(KEPT_RUNS)
+        retained = set[RunId]()
         for run in self.state.runs:
             ended_ms = run.ended_ms(authority)
-            goes_on = ended_ms is None or not run.is_over(authority)
-            if self._is_old(run) and (goes_on or run.id in wanted or (ended_ms or 0) > self._aged.old_ms):
-                kept.add(run.id)
-            if goes_on and run.origin is not None and run.origin.rerun is not None:
-                kept.add(RunId(run.origin.rerun.run))
-        known = (self.state.run(id) for id in kept)
-        return {run.id for run in known if run is not None and self._is_old(run)}
+            is_in_progress = ended_ms is None or not run.is_over(authority)
+            if self._is_old(run) and (is_in_progress or run.id in pinned or (ended_ms or 0) > self._aged.old_ms):
+                retained.add(run.id)
+            if is_in_progress and run.origin is not None and run.origin.rerun is not None:
+                retained.add(RunId(run.origin.rerun.run))
+        runs = (self.state.run(id) for id in retained)
+        return {run.id for run in runs if run is not None and self._is_old(run)}
 
     def lasts(self, event: Event) -> bool:
-        """Must an event below the cut stay?"""
+        """Return whether an event below the horizon must be retained."""
         if self._lasting[0] is not self.clock.cut.heeded:
             tips = {tip.cid for tip in self.clock.frontier.values()}
-            named = self.state.lasting() | self.credentials.witnesses() | tips
-            self._lasting = self.clock.cut.heeded, named
+            referenced = self.state.lasting() | self.credentials.witnesses() | tips
+            self._lasting = self.clock.cut.heeded, referenced
         return (
             event.cid in self._lasting[1]
-            or event.header.author in self.clock.forks  # what admins say of it may hang on its branches
+            or event.header.author in self.clock.forks  # removals and role changes may depend on its branches
             or bool(authority_ops(event))
             or any(isinstance(op, Register | Unregister) and not op.shared for op in event.ops)
             or any(run in self.clock.cut.kept for run in _runs_of(event))
         )
 
     def _runs(self) -> tuple[tuple[str, str, int], ...]:
-        """The number of runs of each workflow that are forgotten then."""
-        counted = Counter(self.clock.cut.runs)
+        """Count the runs of each workflow that will have been pruned after the next checkpoint."""
+        counts = Counter(self.clock.cut.runs)
         for run in self.state.runs:
             if run.origin is not None and run.origin.rerun is None and all(run.origin.file) and self._is_old(run):
-                counted[run.origin.file] += 1
-        return tuple((*file, count) for file, count in counted.most_common(FILES_MAX))
+                counts[run.origin.file] += 1
+        return tuple((*file, count) for file, count in counts.most_common(FILES_MAX))
 
 
 def _fitting(op: Checkpoint) -> Checkpoint:
-    """The checkpoint with as many numbers of runs as an event has room for."""
+    """Drop run counts from the checkpoint until it fits into an event."""
     while op.runs and objection(split(op)[0]):
         op = replace(op, runs=op.runs[: len(op.runs) // 2])
     return op

@@ -1,9 +1,11 @@
-"""Finds the group key that all members share, and makes one where it lacks.
+"""Selects the group key that all members share, and creates one if there is none.
 
-No event has it: members hand it to each other over their connections. So nothing of it stays in the clock, and who
-slept, or lost it, gets it from the first member that it meets. A key names those without whom it was made. Nobody uses
-or passes on one whose list is not its own: it may be from before a removal, or this peer has not heard of that yet. So
-a removed peer gets none of those that follow, not even from members that still trust it.
+The key is never stored in an event. Members send it to each other over their connections, so a peer that was offline or
+lost the key gets it from the first member that it connects to.
+
+Each key carries a hash of the former members that it excludes. A peer uses and forwards a key only if it computes the
+same hash: any other key predates a removal, or reflects a removal that this peer has not received yet. A removed peer
+therefore never obtains a later key, even from members that still trust it.
 """
 
 from contextlib import suppress
@@ -27,26 +29,28 @@ from coterie_protocols.sync.messages import KNOWS_GROUP_KEYS, GroupKey
 
 RENEWED_AFTER_MS: Final = 30 * 86_400_000
 GRACE_S: Final = 1.0
-"""The live member with the least id waits so long for a key from the remover, which makes one at once."""
+"""How long the online member with the least peer id waits for a key. The remover normally creates one immediately."""
 PATIENCE_S: Final = 10.0
-"""So long the others wait."""
+"""How long all other members wait before creating a key."""
 NEW_S: Final = 2.0
-"""After another alias comes into use, we also speak to each neighbour alone: it may not listen there yet."""
+"""How long after an alias change announcements are also sent directly, because peers may not have subscribed yet."""
 WAITING: Final = 3
-"""The number of members that wait for each absent one in the DHT."""
+"""The number of members that provide a pairwise rendezvous in the DHT for each offline member."""
 AWAITED_MAX: Final = 8
-"""The number of absent ones for which one member waits."""
+"""The maximum number of offline members for which one member provides a rendezvous."""
 OLDER_HEARD: Final = 2
-"""Keys of earlier under which we still listen."""
+"""The number of previous aliases under which this peer still listens."""
 
 
 class GroupKeys:
-    """The key in use, and those that other members offer. Times are monotonic seconds."""
+    """The group key in use, and the keys that other members have sent. Times are monotonic seconds."""
 
-    def __init__(self, own: SigningKey, coterie: Cid, state: State, presence: Presence, announcer: Announcer) -> None:
+    def __init__(
+        self, signing_key: SigningKey, coterie: Cid, state: State, presence: Presence, announcer: Announcer
+    ) -> None:
         self.key: GroupKey | None = None
-        """The last one that was in use; see `current`."""
-        self._own = own
+        """The most recently used key, which may be outdated. See `current`."""
+        self._own = signing_key
         self._coterie = coterie
         self._state = state
         self._presence = presence
@@ -56,22 +60,24 @@ class GroupKeys:
         self._judged: Authority | None = None
         self._without = hash_of_former(())
         self._is_ours = False
-        """Did this peer remove who was removed last?"""
+        """Whether this peer performed the most recent removal."""
         self._lacking_since: float | None = None
         self._is_settled = True
-        """Has nothing changed that could bring another key?"""
+        """False after any change that could lead to a different key."""
         self._told = Aliases((coterie,), (coterie,))
         self._new_until = float("-inf")
 
-    def restore(self, kept: bytes) -> None:
-        """Takes over what `KeepGroupKey` had before a restart. What cannot be read is lost: other members have it."""
+    def restore(self, stored: bytes) -> None:
+        """Restore the key saved by `KeepGroupKey`. An unreadable key is ignored, because other members can resend
+        it.
+        """
         with suppress(BadMessage):
-            key = decode_frame_untrusted(kept)
+            key = decode_frame_untrusted(stored)
             self.key = key if isinstance(key, GroupKey) else None
 
     @property
     def current(self) -> GroupKey | None:
-        """The key for the present members; None where there is none yet, or nobody was ever removed."""
+        """The key for the current members. None if there is none yet, or if no member has ever been removed."""
         self._look_who_left()
         return self.key if self.key and self._needs_one() and self.key.without == self._without else None
 
@@ -80,32 +86,34 @@ class GroupKeys:
         return bool(former) and self._own.peer_id not in former
 
     def _look_who_left(self) -> None:
-        """Works out anew what keys must name, where members were removed since."""
-        before, authority = self._judged, self._state.authority
-        if authority is before:
+        """Recompute the hash of former members that a key must carry, if the membership has changed."""
+        previous, authority = self._judged, self._state.authority
+        if authority is previous:
             return
         self._judged, self._is_settled = authority, False
-        without = hash_of_former(authority.former)
-        if without != self._without:
-            self._without, me = without, self._own.peer_id
-            known = authority.former if before is None else before.former
-            self._is_ours = any(each.by == me for peer, each in authority.former.items() if peer not in known)
+        former_hash = hash_of_former(authority.former)
+        if former_hash != self._without:
+            self._without, me = former_hash, self._own.peer_id
+            already_former = authority.former if previous is None else previous.former
+            self._is_ours = any(
+                former.by == me for peer, former in authority.former.items() if peer not in already_former
+            )
 
     def hear(self, peer: PeerId, key: GroupKey) -> None:
-        """Takes note of the key that a member uses."""
+        """Record the key that a member uses."""
         self._offers[peer], self._is_settled = key, False
 
     def forget(self, peer: PeerId) -> None:
-        """Forgets what a peer offered whose last connection is gone."""
+        """Drop the key sent by a peer that has disconnected."""
         self._offers.pop(peer, None)
 
     def remind(self, peer: PeerId, reaction: Reaction) -> None:
-        """Tells a member of our key, unless it uses that."""
+        """Send our key to a member, unless it already uses that key."""
         if (key := self.current) and self._offers.get(peer) != key:
             reaction.effects.append(Send(peer, encode_message(key)))
 
     def settle(self, reaction: Reaction, *, may_make: bool) -> None:
-        """Takes up the best key that is offered for the present members, or makes one if there is none."""
+        """Adopt the best available key for the current members, or create one if there is none."""
         self._look_who_left()
         if self._is_settled:
             return
@@ -120,10 +128,10 @@ class GroupKeys:
         self.tell_aliases(reaction)
 
     def _best(self) -> GroupKey | None:
-        """Of our key and those that members offer the one that counts; None if none is for the present members."""
+        """Return the winner among our key and those that members sent, or None if none matches the current members."""
         offered = (key for peer, key in self._offers.items() if peer in self._state.members)
-        known = [key for key in (self.key, *offered) if key and key.without == self._without]
-        return max(known, key=lambda key: (key.number, key.secret), default=None)
+        usable = [key for key in (self.key, *offered) if key and key.without == self._without]
+        return max(usable, key=lambda key: (key.number, key.secret), default=None)
 
     def _make_when_due(self, reaction: Reaction) -> GroupKey | None:
         if self._lacking_since is None:
@@ -133,69 +141,74 @@ class GroupKeys:
         return new_group_key(self._own, self._without, reaction.now.wall_ms)
 
     def deadline(self) -> float:
-        """The time at which this peer makes a key; infinity where none lacks."""
+        """Return the time at which this peer creates a key, or infinity if no key is missing."""
         if self._lacking_since is None:
             return float("inf")
         return self._lacking_since + (0.0 if self._is_ours else GRACE_S if self._is_first() else PATIENCE_S)
 
     def _is_first(self) -> bool:
-        """Has this peer the least id of all live members that know of group keys?"""
-        me, sighting = self._own.peer_id, self._presence.sighting
-        others = (peer for peer in self._state.members if peer < me and self._presence.alive(peer))
-        return not any((said := sighting(peer).announcement) and said.version >= KNOWS_GROUP_KEYS for peer in others)
+        """Return whether this peer has the least peer id among the online members that support group keys."""
+        me, get_status = self._own.peer_id, self._presence.sighting
+        lesser_peers = (peer for peer in self._state.members if peer < me and self._presence.alive(peer))
+        return not any(
+            (announcement := get_status(peer).announcement) and announcement.version >= KNOWS_GROUP_KEYS
+            for peer in lesser_peers
+        )
 
     def renew_when_old(self, reaction: Reaction) -> None:
-        """Makes the next key if the present one is old, by whichever clock."""
+        """Create the next key if the current one is too old or dated too far in the future."""
         key, now_ms = self.current, reaction.now.wall_ms
         if key and abs(now_ms - key.made_ms) > RENEWED_AFTER_MS and self._is_first():
             self._take(new_group_key(self._own, self._without, now_ms, min(key.number + 1, SEQ_MAX)), reaction)
 
     def _take(self, key: GroupKey, reaction: Reaction) -> None:
-        """Uses a key from now on. It is kept before others hear of it."""
+        """Switch to a key. It is saved before it is sent to other members."""
         if self.key:
             self._older = (alias_of(self._coterie, self.key.secret), *self._older)[:OLDER_HEARD]
         self.key, self._is_ours = key, False
-        said = encode_message(key)
-        reaction.effects.append(KeepGroupKey(said))
+        encoded = encode_message(key)
+        reaction.effects.append(KeepGroupKey(encoded))
         self.tell_aliases(reaction)
-        reaction.effects += [Send(peer, said) for peer in self._presence.connected(self._state.members)]
+        reaction.effects += [Send(peer, encoded) for peer in self._presence.connected(self._state.members)]
         self._announcer.want()
 
     def tell_aliases(self, reaction: Reaction) -> None:
-        """Has the shell use other names, if they changed."""
+        """Notify the daemon if the aliases have changed."""
         if (aliases := self.aliases()) != self._told:
             self._new_until = reaction.now.monotonic + NEW_S
             self._told = aliases
             reaction.effects.append(UseAliases(aliases))
 
     def are_new(self, now: float) -> bool:
-        """May some neighbours not hear us by gossip yet?"""
+        """Return whether some connected members may not receive our gossip yet."""
         return now < self._new_until or not self._told.spoken
 
     def aliases(self) -> Aliases:
-        """The names to use now. Members of older releases know the id alone."""
+        """Return the aliases to use now. Members with older releases know only the coterie id."""
         if not self._needs_one():
             return Aliases((self._coterie,), (self._coterie,))
         by_key = (alias_of(self._coterie, self.key.secret),) if self.key else ()
         by_id = (self._coterie,) if self._has_older_release() else ()
-        spoken = (*by_key, *by_id) if self.current else by_id
-        return Aliases(spoken, tuple(dict.fromkeys((*by_key, self._coterie, *self._older))))
+        published = (*by_key, *by_id) if self.current else by_id
+        return Aliases(published, tuple(dict.fromkeys((*by_key, self._coterie, *self._older))))
 
     def awaited(self) -> tuple[PeerId, ...]:
-        """The absent members for which this peer leaves word at a place that nobody else knows.
+        """Return the offline members for which this peer provides a pairwise rendezvous.
 
-        They may lack the key, and know no address that is still good.
+        These members may lack the current key and know no working address.
         """
         if self.current is None:
             return ()
         me, alive = self._own.peer_id, self._presence.alive
         members = self._state.members
-        here = [peer for peer in members if peer == me or alive(peer)]
-        absent = (peer for peer in members if peer != me and not alive(peer))
-        return tuple(islice((peer for peer in absent if me in nearest_to(peer, here, WAITING)), AWAITED_MAX))
+        online = [peer for peer in members if peer == me or alive(peer)]
+        offline = (peer for peer in members if peer != me and not alive(peer))
+        return tuple(islice((peer for peer in offline if me in nearest_to(peer, online, WAITING)), AWAITED_MAX))
 
     def _has_older_release(self) -> bool:
-        heard = (
+        announcements = (
             self._presence.sighting(peer).announcement for peer in self._state.members if self._presence.alive(peer)
         )
-        return any(said is not None and said.version < KNOWS_GROUP_KEYS for said in heard)
+        return any(
+            announcement is not None and announcement.version < KNOWS_GROUP_KEYS for announcement in announcements
+        )

@@ -1,7 +1,8 @@
-"""Takes over the clocks that members hand over.
+"""State transfer: receives a clock or a partial snapshot from another member.
 
-In answer to a `want` a member sends a clock that has forgotten what this peer lacks, or to a newcomer an excerpt. With
-that a peer works, and asks members for the whole clock meanwhile, part by part.
+In response to a `want`, a member may send its whole clock if it has pruned events that this peer lacks, or a partial
+snapshot if this peer is joining. A peer with a partial snapshot starts working and downloads the full clock in chunks
+in the background.
 """
 
 from typing import Final
@@ -22,15 +23,15 @@ from coterie_protocols.sync.messages import AllWanted, ClockPart, Events, Forgot
 from coterie_protocols.sync.sync import Recovery, Sync
 
 PART_TIMEOUT_S: Final = 10.0
-"""The time for an answer. Members of older releases give none, nor do those that have an excerpt themselves."""
+"""The timeout for one chunk. Members with an older release or with only a partial snapshot never respond."""
 WHOLE_S_MAX: Final = 3_600.0
-"""The time for which endless parts may keep this peer from asking somebody else."""
+"""The time limit for a whole transfer, so that an endless stream of chunks cannot block a retry with another member."""
 PATIENCE_S: Final = 600.0
-"""The time in which a member must turn up that has all of the excerpt. Else its sender made it up, or died with it."""
+"""How long to wait for a clock that covers the snapshot. After that, the missing events count as fabricated or lost."""
 
 
 class Handover:
-    """Passes the messages of one member on to `takeover`, and chooses that member."""
+    """Chooses the member to download from, and forwards its messages to `LogReplacement`."""
 
     def __init__(
         self,
@@ -39,7 +40,7 @@ class Handover:
         presence: Presence,
         sync: Sync,
         recovery: Recovery,
-        takeover: Takeover,
+        log_replacement: Takeover,
         event_log: EventLog,
         event_exchange: EventExchange,
     ) -> None:
@@ -48,23 +49,23 @@ class Handover:
         self._presence = presence
         self._sync = sync
         self._recovery = recovery
-        self._takeover = takeover
+        self._takeover = log_replacement
         self._event_log = event_log
         self._event_exchange = event_exchange
         self._asked: PeerId | None = None
-        """The member that sends the parts."""
+        """The member that is sending the chunks of the full clock."""
         self._giver: PeerId | None = None
-        """The member that sent the excerpt."""
+        """The member that sent the partial snapshot."""
         self._tries = 0
         self._until = self._latest = float("-inf")
         self._since = float("inf")
 
     def is_under_way(self, peer: PeerId) -> bool:
-        """Does the peer's answer to a `want` belong to a clock that is handed over?"""
+        """Return whether the peer's response to a `want` is part of a state transfer."""
         return self._sync.takes_over and self._sync.is_asked(peer)
 
     def begin(self, peer: PeerId, message: Forgotten | Excerpt, reaction: Reaction) -> None:
-        """A member is about to hand over its clock, or an excerpt of it. Raises BadMessage."""
+        """Start receiving a member's clock or partial snapshot. Raise BadMessage if the message is invalid."""
         if self._takeover.giver not in (None, peer) or not (peer == self._asked or self._sync.is_asked(peer)):
             return
         if isinstance(message, Excerpt):
@@ -78,7 +79,10 @@ class Handover:
         self._sync.takes_over = peer != self._asked
 
     def hear(self, peer: PeerId, message: Events | SyncDone, reaction: Reaction) -> None:
-        """Takes in a part of an answer, or its end. What others answer meanwhile is less. Raises BadMessage."""
+        """Handle a frame of a sync response. Raise BadMessage if it is invalid.
+
+        Responses from other members are ignored during a transfer, because they contain less.
+        """
         if peer != self._takeover.giver:
             if isinstance(message, SyncDone):
                 self._sync.end(peer)
@@ -94,17 +98,17 @@ class Handover:
                 self._event_exchange.ask_anew(reaction)
 
     def note_beside(self, reaction: Reaction) -> None:
-        """Keeps what comes while a clock is taken over, and ends that if the giver is gone."""
-        giver = self._takeover.giver
-        if giver is not None and giver != self._asked and not self._sync.is_asked(giver):
+        """Record the events accepted during a transfer, and abort the transfer if its source is gone."""
+        source = self._takeover.giver
+        if source is not None and source != self._asked and not self._sync.is_asked(source):
             self._takeover.drop(reaction)
         self._takeover.note(effect.event for effect in reaction.effects if isinstance(effect, Save))
         self._sync.takes_over = self._takeover.giver is not None and self._takeover.giver != self._asked
 
-    # -- part by part ---------------------------------------------------------------------------------------------
+    # -- chunked download -----------------------------------------------------------------------------------------
 
     def ask_when_due(self, reaction: Reaction) -> None:
-        """Asks a member for its whole clock, as long as this peer has an excerpt only."""
+        """Request the full clock from a member, as long as this peer has only a partial snapshot."""
         now = reaction.now.monotonic
         if self._asked is not None and (now >= self._until or not self._presence.reaches(self._asked)):
             self._give_up(reaction)
@@ -117,22 +121,22 @@ class Handover:
             reaction.effects.append(Send(peer, encode_message(AllWanted(0))))
 
     def _next(self) -> PeerId | None:
-        """Chooses a member to ask: in turns the one that sent the excerpt, which understands, and another one."""
+        """Choose a member, alternating between the snapshot's sender, which is known to support this, and another."""
         members = self._presence.connected(self._state.members)
         self._tries += 1
-        wanted = [peer for peer in members if (peer == self._giver) == (self._tries % 2 == 0)] or members
-        return self._sync.choose(wanted) or next(iter(wanted), None)
+        candidates = [peer for peer in members if (peer == self._giver) == (self._tries % 2 == 0)] or members
+        return self._sync.choose(candidates) or next(iter(candidates), None)
 
     def deadline(self) -> float:
-        """The time at which another member is to be asked; infinity if this peer has its whole clock."""
+        """Return the time at which to try another member, or infinity if this peer has the full clock."""
         return self._until if self._clock.excerpt is not None else float("inf")
 
     def hear_part(self, peer: PeerId, part: ClockPart, reaction: Reaction) -> None:
-        """Takes in a part of a whole clock, and asks for the next one. Raises BadMessage."""
+        """Ingest a chunk of the full clock and request the next. Raise BadMessage if it is invalid."""
         if peer != self._asked:
             return
         now = reaction.now.monotonic
-        if self._takeover.giver is None:  # nothing was forgotten there
+        if self._takeover.giver is None:  # the sender has not pruned anything
             self._takeover.begin_whole(peer, reaction)
         try:
             if part.events:
@@ -149,7 +153,7 @@ class Handover:
             reaction.effects.append(Send(peer, encode_message(AllWanted(part.next))))
 
     def _give_up(self, reaction: Reaction) -> None:
-        """Drops what came, and has somebody else asked at once."""
+        """Discard the received chunks, so that another member is tried immediately."""
         if self._takeover.giver == self._asked:
             self._takeover.drop(reaction)
         self._asked, self._until = None, float("-inf")

@@ -1,7 +1,7 @@
-"""Finds the key with which this peer signs invitations.
+"""Provides the key with which this peer signs invitations.
 
-All releases ask that an issuer entered as an admin. Who became one later enters a second key for that: the admin that
-gave it the role signed an invitation for the peer's own key, which nobody else can use.
+All releases require an issuer to have joined as an admin. A member that is promoted later therefore joins again with a
+secondary key. For this, the promoting admin signs an invitation for the member's own key, which no other peer can use.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ SECOND_KEY_DOMAIN: Final = b"coterie/second-key/1\n"
 
 @dataclass(frozen=True, slots=True)
 class InvitingKey:
-    """The keys of one peer; `key` is its own."""
+    """The primary key (`key`) and the secondary key of the local peer."""
 
     key: SigningKey
     name: str
@@ -34,20 +34,22 @@ class InvitingKey:
     event_log: EventLog
 
     def get(self) -> SigningKey | None:
-        """The key whose invitations all releases accept; None if there is none yet."""
+        """Return the key whose invitations all releases accept, or None if there is none yet."""
         return next((key for key in (self.key, self._second()) if self.clock.invites(key.peer_id)), None)
 
     def lineage(self) -> tuple[Event, ...]:
-        """The entries that made it the key of an admin, the genesis first."""
+        """Return the entries that made the issuer key an admin, genesis first."""
         key = self.get()
-        assert key is not None, "who has none invites nobody"
+        assert key is not None, "a peer without an issuer key cannot invite"
         return self.credentials.lineage_of(key.peer_id)
 
     def _second(self) -> SigningKey:
         return SigningKey(hashlib.sha256(SECOND_KEY_DOMAIN + self.key.seed + self.clock.coterie.encode()).digest())
 
     def certificate_for(self, member: PeerId) -> Certificate | None:
-        """An invitation for the second key of a member; None if it needs none, or this peer cannot give it."""
+        """Issue an invitation for a member's secondary key. Return None if it needs none or this peer cannot issue
+        it.
+        """
         key = self.get()
         if key is None or self.clock.invites(member):
             return None
@@ -56,7 +58,7 @@ class InvitingKey:
         )
 
     def enter(self, reaction: Reaction) -> None:
-        """Enters the second key as soon as this peer is an admin that needs one."""
+        """Write the entry of the secondary key, if this peer has been promoted to admin and needs one."""
         me = self.key.peer_id
         if not self.state.authority.changes_of(me) or not self.state.authority.may(me, "admin") or self.get():
             return
@@ -67,12 +69,12 @@ class InvitingKey:
             try:
                 self.event_log.take_in(entry, reaction)
             except BadMessage:
-                continue  # it was signed by somebody else than it says
+                continue  # the certificate was not signed by its stated issuer
             self.event_log.tell_together([entry])
             return
 
     def _entry(self, certificate: Certificate, reaction: Reaction) -> Event:
-        second = self._second()
-        join = join_op(self.key, certificate, newcomer=second.peer_id, name=self.name, labels=(), slots=0)
+        secondary_key = self._second()
+        join = join_op(self.key, certificate, newcomer=secondary_key.peer_id, name=self.name, labels=(), slots=0)
         issuer = self.credentials.lineage_of(certificate.issuer)[-1].header
-        return enter_coterie(second, self.clock.coterie, issuer, join, reaction.now.wall_ms)
+        return enter_coterie(secondary_key, self.clock.coterie, issuer, join, reaction.now.wall_ms)

@@ -1,7 +1,8 @@
-"""Removes those that came by an invitation which had ended: its issuer was removed on the other side of a split, say.
+"""Removes peers that were admitted by a revoked invitation.
 
-Until an admin names them, nothing of theirs counts. Then the work counts that they had finished, unless the invitation
-ended so long ago that nobody can have used it in good faith.
+This happens, for example, when the issuer was removed on the other side of a network partition. The events of such a
+peer have no effect until an admin removes it explicitly. The tasks that it completed then take effect, unless the
+invitation was revoked too long ago to have been used in good faith.
 """
 
 from typing import Final
@@ -16,11 +17,11 @@ from coterie_protocols.scheduling.state import State
 
 GOOD_FAITH_MS: Final = 7 * 86_400_000
 PATIENCE_S: Final = 10.0
-"""The time that the admin with the least id has for it. It may have an earlier release, which never does it."""
+"""How long other admins wait for the admin with the least peer id, whose release may not support this removal."""
 
 
 class Latecomers:
-    """Knows since when there are some. Times are monotonic seconds."""
+    """Tracks how long such peers have been awaiting removal. Times are monotonic seconds."""
 
     def __init__(self, me: PeerId, clock: Clock, state: State, presence: Presence, event_log: EventLog) -> None:
         self._me = me
@@ -31,27 +32,27 @@ class Latecomers:
         self._since: float | None = None
 
     def remove(self, reaction: Reaction) -> None:
-        """Removes them if it is this peer's turn."""
+        """Remove the peers admitted by a revoked invitation, if it is this peer's turn."""
         authority = self._state.authority
-        late = sorted(authority.latecomers) if authority.may(self._me, "admin") else []
-        if not late:
+        revoked = sorted(authority.latecomers) if authority.may(self._me, "admin") else []
+        if not revoked:
             self._since = None
             return
         if self._since is None:
             self._since = reaction.now.monotonic
         if reaction.now.monotonic < self.deadline():
             return
-        for peer in late:
+        for peer in revoked:
             former, tip = authority.former[peer], self._clock.frontier[peer]
             is_old = reaction.now.wall_ms - former.time_ms > GOOD_FAITH_MS
             seq, last = (0, None) if is_old else (tip.seq, tip.cid)
-            reason = "its invitation had ended before it came"
-            over = () if last is None else (last,)
-            self._event_log.write_one((Remove(peer, seq, last, reason),), reaction, over=over)
+            reason = "its invitation had been revoked before it joined"
+            parents = () if last is None else (last,)
+            self._event_log.write_one((Remove(peer, seq, last, reason),), reaction, over=parents)
         self._since = None
 
     def deadline(self) -> float:
-        """The time at which they are removed; infinity if there are none."""
+        """Return the time at which this peer writes the removals, or infinity if none is needed."""
         if self._since is None:
             return float("inf")
         authority = self._state.authority

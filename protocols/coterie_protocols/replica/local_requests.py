@@ -1,4 +1,4 @@
-"""Records the requests of this machine's user and runner, or refuses them. While the peer recovers they wait."""
+"""Records or rejects the requests of the local user and runner. Requests are queued while the peer is recovering."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, assert_never
@@ -50,8 +50,6 @@ LocalRequest = (
 
 
 class LocalRequests:
-    """Serves the requests, or holds them back."""
-
     def __init__(
         self,
         me: PeerId,
@@ -60,7 +58,7 @@ class LocalRequests:
         starter: WorkflowStarter,
         event_log: EventLog,
         members: MemberRequests,
-        draining: Draining,
+        drain: Draining,
     ) -> None:
         self._me = me
         self._state = state
@@ -68,25 +66,27 @@ class LocalRequests:
         self._starter = starter
         self._event_log = event_log
         self._members = members
-        self._draining = draining
+        self._draining = drain
         self._held: list[LocalRequest] = []
 
     def hold(self, request: LocalRequest, reaction: Reaction) -> None:
-        """Keeps a request for later, if there is room. The end of a task always has room, since it is reported once."""
+        """Queue a request, or reject it if the queue is full. `TaskEnded` is always queued: it is reported only
+        once.
+        """
         if isinstance(request, TaskEnded) or len(self._held) < REQUESTS_HELD_MAX:
             self._held.append(request)
             return
-        error = TryLater("the peer has just started and too many requests wait already", "try again in a moment")
+        error = TryLater("the daemon is still starting and has too many queued requests", "try again in a moment")
         reaction.effects.append(Answer(request.request, None, error))
 
     def serve_held(self, reaction: Reaction) -> None:
-        """Serves what was held back, in order."""
+        """Handle the queued requests in order."""
         waiting, self._held = self._held, []
         for request in waiting:
             self.serve(request, reaction)
 
     def serve(self, request: LocalRequest, reaction: Reaction) -> None:
-        """Records a request, and answers it; the answer goes out after the event is saved."""
+        """Record a request and respond to it. The response is sent after the event has been saved."""
         if isinstance(request, TaskEnded):
             reaction.ops += self._scheduler.ended(request)
             return
@@ -110,8 +110,8 @@ class LocalRequests:
             return
         ops: tuple[Op, ...] = (op,)
         if isinstance(op, Submit) and op.occasion is not None:
-            if (known := self._state.run_for(op.occasion)) is not None:  # another peer was first
-                reaction.effects.append(Answer(request.request, known.id))
+            if (existing := self._state.run_for(op.occasion)) is not None:  # another peer already submitted it
+                reaction.effects.append(Answer(request.request, existing.id))
                 return
             ops += tuple(self._starter.superseded(op))
         event = self._write(ops, reaction)
@@ -119,16 +119,18 @@ class LocalRequests:
         reaction.effects.append(Answer(request.request, run))
 
     def _take_worker(self, request: WorkerWaits, reaction: Reaction) -> None:
-        """Lets a worker wait for a task."""
+        """Register a worker as waiting for a task."""
         error: UserError | None = None
         if self._state.authority.may(self._me, "work"):
             self._scheduler.candidates.workers.waiting[request.worker] = request.tags
         else:
-            error = NotAllowed("this peer may not work", "ask an admin for an invitation with the role work")
+            error = NotAllowed(
+                "this peer does not have the work role", "ask an admin for an invitation with the work role"
+            )
         reaction.effects.append(Answer(request.request, None, error))
 
     def _decide(self, request: ApprovalDecided, reaction: Reaction) -> None:
-        """Claims the task that waits for an approval: to run its job, or to record that the user rejected it."""
+        """Claim a task that is waiting for approval, either to run its job or to record the rejection."""
         try:
             claim = self._scheduler.claimer.approve(request)
         except UserError as error:
@@ -136,17 +138,17 @@ class LocalRequests:
             return
         self._event_log.write_one((claim,), reaction)
         run = self._state.run(request.run)
-        mine = None if run is None else run.standing(request.task, self._state.authority).claim
-        if request.reject and mine is not None:
+        own_claim = None if run is None else run.standing(request.task, self._state.authority).claim
+        if request.reject and own_claim is not None:
             now_ms = reaction.now.wall_ms
             result = TaskResult("failure", started_ms=now_ms, ended_ms=now_ms, reason=decision(request))
-            self._event_log.write(record(mine, result), reaction)
+            self._event_log.write(record(own_claim, result), reaction)
             for event in self._write_results(request.run, {request.task: result}, reaction):
                 self._event_log.tell_together([event])
         reaction.effects.append(Answer(request.request, request.run))
 
     def _write(self, ops: tuple[Op, ...], reaction: Reaction) -> Event:
-        """Writes the ops, and for a rerun the results that it keeps, so that no peer sees these tasks open."""
+        """Write the ops and, for a rerun, the reused results, so that no peer sees those tasks as open."""
         event = self._event_log.write_untold(ops, reaction)
         self._event_log.tell_together([event, *self._write_kept(run_id(event.cid, 0), reaction)])
         return event
@@ -157,24 +159,23 @@ class LocalRequests:
             yield from self._write_results(id, kept_results(run, self._state), reaction)
 
     def _write_results(self, id: RunId, results: Mapping[str, TaskResult], reaction: Reaction) -> Iterator[Event]:
-        """Writes claims and results, once for each attempt where failures are retried."""
+        """Write a claim and a result for each task, repeating them for each attempt if failures are retried."""
         run, authority = self._state.run(id), self._state.authority
-        assert run is not None, "results are of a known run"
+        assert run is not None, "results belong to a known run"
         while open_tasks := [task for task in results if run.standing(task, authority).phase == "open"]:
             ops: list[Op] = []
             for task in open_tasks:
-                before = run.standing(task, authority)
-                supersedes = None if before.claim is None else before.claim.cid
-                yield self._event_log.write_untold((Claim(id, task, before.attempt, supersedes, {}),), reaction)
+                task_state = run.standing(task, authority)
+                supersedes = None if task_state.claim is None else task_state.claim.cid
+                yield self._event_log.write_untold((Claim(id, task, task_state.attempt, supersedes, {}),), reaction)
                 claim = run.standing(task, authority).claim
-                assert claim is not None, "nobody else could claim it meanwhile"
+                assert claim is not None, "no other peer can have claimed the task in between"
                 ops += record(claim, results[task])
             for batch in batches(ops):
                 yield self._event_log.write_untold(batch, reaction)
 
 
 def _op_of(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteMade) -> RequestOp:
-    """The op that a request asks for."""
     match request:
         case RunSubmitted():
             return request.submit
@@ -188,31 +189,35 @@ def _op_of(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteMade
             assert_never(request)
 
 
-def _check(op: RequestOp, me: PeerId, state: State, name_of: Callable[[PeerId], str]) -> None:
-    """Raises UserError if the peer `me` may not record the op, or other peers would refuse it."""
+def _check(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
+    """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
     if not state.authority.may(me, "submit"):
-        raise NotAllowed("this peer may not submit", "ask an admin for an invitation with the role submit")
+        raise NotAllowed(
+            "this peer does not have the submit role", "ask an admin for an invitation with the submit role"
+        )
     if isinstance(op, Cancel) and state.run(op.run) is None:
         raise NotFound(f"no run {op.run}", "see: coterie workflow list")
     if isinstance(op, Unregister) and op.name not in state.registrations:
         raise NotFound(f"no workflow {op.name!r} is registered", "see: coterie workflow registered")
-    _require_own(op, me, state, name_of)
-    if why := objection(op):
-        message = f"the submission can't be recorded: {why}"
+    _require_own(op, me, state, get_name)
+    if problem := objection(op):
+        message = f"cannot record the submission: {problem}"
         raise UserError(message, "use fewer or shorter inputs, job names and labels, or --placement run")
 
 
-def _require_own(op: RequestOp, me: PeerId, state: State, name_of: Callable[[PeerId], str]) -> None:
-    """Raises NotAllowed if only other members may change the run or workflow."""
-    owners, what, more = tuple[PeerId, ...](), "", ""
+def _require_own(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
+    """Raise NotAllowed if the run or workflow belongs to another member and this peer may not change it."""
+    owners, subject, extra_hint = tuple[PeerId, ...](), "", ""
     if isinstance(op, Cancel) and (run := state.run(op.run)) is not None:
-        owners, what = state.owners(run), f"run {run.id} was submitted"
-    elif isinstance(op, Register | Unregister) and (known := state.registrations.get(op.name)) is not None:
-        owners = () if op.shared or known.op.shared else (known.header.author,)
-        what = f"the workflow {op.name!r} was registered"
-        more = "; or use another name: --name NAME" if isinstance(op, Register) else ""
+        owners, subject = state.owners(run), f"run {run.id} was submitted"
+    elif isinstance(op, Register | Unregister) and (registration := state.registrations.get(op.name)) is not None:
+        owners = () if op.shared or registration.op.shared else (registration.header.author,)
+        subject = f"the workflow {op.name!r} was registered"
+        extra_hint = "; or use another name: --name NAME" if isinstance(op, Register) else ""
     if not owners or may_change(me, owners, state.authority):
         return
     admins = [peer for peer in state.members if state.authority.may(peer, "admin")]
-    names = ", ".join(name_of(peer) for peer in dict.fromkeys((*owners, *admins)))
-    raise NotAllowed(f"{what} by {name_of(owners[0])}", f"do it on one of these machines: {names}{more}")
+    names = ", ".join(get_name(peer) for peer in dict.fromkeys((*owners, *admins)))
+    raise NotAllowed(
+        f"{subject} by {get_name(owners[0])}", f"run the command on one of these machines: {names}{extra_hint}"
+    )

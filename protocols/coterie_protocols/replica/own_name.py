@@ -1,6 +1,7 @@
-"""Notes what this machine is called, where others can't read it from its entry: a founder's names the coterie alone.
+"""Publishes this machine's name in a note if its entry does not contain that name.
 
-So those that come later know the name as well, though the machine may be off by then, or gone.
+A founder's entry, for example, contains only the name of the coterie. The note lets peers that join later learn the
+name even if the machine is offline or gone by then.
 """
 
 from typing import Final
@@ -13,11 +14,11 @@ from coterie_protocols.scheduling.notes import NAMES
 from coterie_protocols.scheduling.state import State
 
 PATIENCE_S: Final = 10.0
-"""The time for which a member must be in reach: until then a copy of this machine finds out that it is one (`twin`)."""
+"""How long a member must be connected first. This gives a cloned machine time to detect its duplicate identity."""
 
 
 class OwnName:
-    """Does so once after each start at most. Times are monotonic seconds."""
+    """Publishes the name at most once per start. Times are monotonic seconds."""
 
     def __init__(self, me: PeerId, name: str, state: State, presence: Presence) -> None:
         self._me = me
@@ -28,7 +29,7 @@ class OwnName:
         self._is_settled = False
 
     def tell(self, reaction: Reaction, *, has_twin: bool) -> None:
-        """Adds the note to what is to be written, if it is time."""
+        """Add the note to the ops to be written, if it is due."""
         if self._is_settled:
             return
         members = self._state.members
@@ -43,5 +44,5 @@ class OwnName:
                 self._is_settled = True
 
     def deadline(self) -> float:
-        """The time at which the note is written; infinity if it need not be, or nobody is there to hear it."""
+        """Return the time at which to write the note, or infinity if it is not needed or no member is connected."""
         return float("inf") if self._is_settled else self._due

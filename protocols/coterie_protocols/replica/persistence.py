@@ -17,7 +17,7 @@ from coterie_protocols.sync.peer_exchange import PeerExchange
 
 
 class Derived(NamedTuple):
-    """The attributes of clock, state and credentials, as one replica hands them to the next."""
+    """The attributes of the clock, the state and the credentials, as saved in a state snapshot."""
 
     clock: dict[str, Any]
     state: dict[str, Any]
@@ -39,23 +39,23 @@ class Persistence:
     _peer_exchange: PeerExchange
 
     def derived(self) -> Derived:
-        """Returns everything derived from the events so far, for `Replica.load` after a restart of the same code."""
+        """Return everything derived from the events so far, for `Replica.load` after a restart of the same code."""
         return Derived(self._clock.derived(), vars(self._state), self._credentials.kept())
 
     def resolve_reference(self, kind: type[Clock | State]) -> object:
-        """Returns the object to which references to a clock or a state inside a `Derived` must point once loaded."""
+        """Return the object that references to a clock or a state inside a `DerivedState` must point to once loaded."""
         return self._clock if kind is Clock else self._state
 
-    def restore_horizon(self, checkpoints: Iterable[Event], excerpt: Excerpt | None) -> None:
-        """Starts an empty replica at the horizon of these checkpoints, or at a partial snapshot."""
-        self._clock.begin_at(checkpoints, excerpt)
+    def restore_horizon(self, checkpoints: Iterable[Event], snapshot: Excerpt | None) -> None:
+        """Start an empty replica at the horizon of these checkpoints, or at a partial snapshot."""
+        self._clock.begin_at(checkpoints, snapshot)
 
     def restore_peer_records(self, envelopes: Iterable[bytes]) -> None:
-        """Restores stored peer records, skipping damaged ones."""
+        """Restore stored peer records, skipping damaged ones."""
         self._peer_exchange.restore(envelopes)
 
     def restore_group_key(self, stored: bytes) -> None:
-        """Restores the content of the last `KeepGroupKey` effect."""
+        """Restore the content of the last `KeepGroupKey` effect."""
         self._group_keys.restore(stored)
 
     @property
@@ -74,13 +74,13 @@ class Persistence:
         return dict(self._clock.cut.seqs)
 
     def lasts(self, event: Event) -> bool:
-        """Returns whether a stored event below the horizon must be retained."""
+        """Return whether a stored event below the horizon must be retained."""
         return self._forgetting.lasts(event)
 
     def stays(self, event: Event) -> bool:
-        """Returns whether every peer retains a stored event."""
+        """Return whether every peer retains a stored event."""
         return not self._clock.cut.covers(event.header) or self.lasts(event)
 
     def record_pruned(self, events: Iterable[Event], remaining: int) -> None:
-        """Records that the store has deleted these events and has `remaining` left."""
+        """Record that the store has deleted these events and has `remaining` left."""
         self._clock.forgot(remaining, events)

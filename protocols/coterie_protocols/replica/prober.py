@@ -1,7 +1,7 @@
-"""Probes members that this peer lost sight of through other members, and answers and relays the probes of others.
+"""Indirect probing: probes suspected members through other members, and responds to and relays their probes.
 
-Only the suspect can prove that it is alive: it signs the probe. So a liar can't keep a dead member alive, and a false
-denial only shortens the suspicion. No answer takes a task from anybody.
+Only the suspect can prove that it is alive, by signing the probe. A malicious peer therefore cannot keep a dead member
+online, and a false denial only shortens the suspicion timeout. No response takes a task away from its holder.
 """
 
 from collections.abc import Sequence
@@ -21,38 +21,38 @@ DOMAIN: Final = b"coterie/vouch/1\n"
 
 
 class Prober:
-    """The probes that this peer sent, and its answers to those of others."""
+    """Tracks the probes that this peer has sent, and handles those of other peers."""
 
-    def __init__(self, key: SigningKey, coterie: Cid, presence: Presence, chance: Chance) -> None:
+    def __init__(self, key: SigningKey, coterie: Cid, presence: Presence, rng: Chance) -> None:
         self._key = key
         self._coterie = coterie
         self._presence = presence
-        self._chance = chance
+        self._chance = rng
         self._number = 0
         self._asked: dict[PeerId, int] = {}
 
     def ask(self, suspect: PeerId, members: Sequence[PeerId], now: Instant) -> list[Effect]:
-        """Sends a probe about a suspect to `WITNESSES` connected members, however large the coterie is.
+        """Send a probe about a suspect to at most `WITNESSES` connected members, regardless of the coterie's size.
 
-        The suspect itself is among them if it is only silent.
+        The suspect itself is one of the recipients if it is still connected.
         """
-        others = [member for member in members if member != suspect]
-        witnesses = [suspect] if suspect in members else []
-        while others and len(witnesses) < WITNESSES:
-            witnesses.append(self._chance.choice(others))
-            others.remove(witnesses[-1])
+        candidates = [member for member in members if member != suspect]
+        recipients = [suspect] if suspect in members else []
+        while candidates and len(recipients) < WITNESSES:
+            recipients.append(self._chance.choice(candidates))
+            candidates.remove(recipients[-1])
         self._number = self._asked[suspect] = max(self._number + 1, now.wall_ms)
-        self._presence.suspicions.ask(suspect, len(witnesses))
+        self._presence.suspicions.ask(suspect, len(recipients))
         probe = encode_message(Probe(suspect, self._key.peer_id, self._number))
-        return [Send(witness, probe) for witness in witnesses]
+        return [Send(recipient, probe) for recipient in recipients]
 
     def probed(self, sender: PeerId, probe: Probe) -> list[Effect]:
-        """Answers a probe about this peer. Relays one about another peer, or denies that it is in reach."""
+        """Acknowledge a probe about this peer. Relay a probe about another peer, or report that it is unreachable."""
         if probe.about == self._key.peer_id:
             signature = self.sign(probe.by, probe.number)
             return [Send(sender, encode_message(Vouch(probe.about, probe.by, probe.number, signature)))]
         if probe.by != sender:
-            return []  # a probe is relayed once
+            return []  # a probe is relayed only once
         if probe.about == sender:
             return [SendOnEach(sender, encode_message(probe))]
         self._presence.suspicions.confirm(probe.about, sender)
@@ -60,31 +60,31 @@ class Prober:
             return [Send(probe.about, encode_message(probe))]
         return [Send(sender, encode_message(Vouch(probe.about, probe.by, probe.number, None)))]
 
-    def vouched(self, sender: PeerId, vouch: Vouch, now: Instant) -> list[Effect]:
-        """Takes the answer to a probe of ours, or relays the answer to that of another member."""
-        if vouch.by == vouch.about:
-            return [SendOnEach(sender, encode_message(vouch))] if sender == vouch.about else []
-        if vouch.by != self._key.peer_id:
-            return [Send(vouch.by, encode_message(vouch))] if sender == vouch.about else []
-        if self._asked.get(vouch.about) != vouch.number:
+    def vouched(self, sender: PeerId, ack: Vouch, now: Instant) -> list[Effect]:
+        """Handle the acknowledgement of our own probe, or relay the acknowledgement of another member's probe."""
+        if ack.by == ack.about:
+            return [SendOnEach(sender, encode_message(ack))] if sender == ack.about else []
+        if ack.by != self._key.peer_id:
+            return [Send(ack.by, encode_message(ack))] if sender == ack.about else []
+        if self._asked.get(ack.about) != ack.number:
             return []
-        if vouch.signature is None:
-            self._presence.suspicions.confirm(vouch.about, sender)
-        elif self.is_proof(vouch.about, vouch.number, vouch.signature):
-            del self._asked[vouch.about]
-            self._presence.vouch(vouch.about, now.monotonic)
+        if ack.signature is None:
+            self._presence.suspicions.confirm(ack.about, sender)
+        elif self.is_proof(ack.about, ack.number, ack.signature):
+            del self._asked[ack.about]
+            self._presence.vouch(ack.about, now.monotonic)
         return []
 
     def sign(self, by: PeerId, number: int) -> bytes:
-        """The proof that somebody with this peer's key has got a probe."""
+        """Sign a probe, proving that a holder of this peer's key received it."""
         return self._key.sign(self._signed(by, number))
 
     def is_proof(self, suspect: PeerId, number: int, signature: bytes) -> bool:
-        """Did the suspect sign that probe of ours?"""
+        """Return whether the signature is the suspect's signature of our probe."""
         try:
             verify_untrusted(suspect, self._signed(self._key.peer_id, number), signature)
         except BadMessage:
-            return False  # the sender is not to blame: it may only have relayed it
+            return False  # do not penalize the sender: it may only have relayed the signature
         return True
 
     def _signed(self, by: PeerId, number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""The reaction of a replica to one stimulus, which its machines build up together."""
+"""The output of a replica for one stimulus, which its components accumulate."""
 
 from dataclasses import dataclass, field
 
@@ -12,16 +12,17 @@ from coterie_protocols.stimuli import Instant
 
 @dataclass(slots=True)
 class Reaction:
-    """Collects the effects in order, and `ops` that are still to be written.
+    """The effects in order, and the `ops` that have not been written yet.
 
-    `learned` has the new events of others, `entered` the authors of joins, `touched` the tasks that new events concern.
+    `received` holds the new remote events, `joined` the authors of new entries, and `touched` the tasks that new events
+    affect.
     """
 
     now: Instant
     idle: bool = False
-    """Are there no other stimuli waiting?"""
+    """Whether no other stimuli are queued."""
     signed: Signed = NOTHING_SIGNED
-    """The events whose signatures were checked already."""
+    """The events whose signatures have already been verified."""
     effects: list[Effect] = field(default_factory=list[Effect])
     ops: list[Op] = field(default_factory=list[Op])
     learned: list[Event] = field(default_factory=list[Event])

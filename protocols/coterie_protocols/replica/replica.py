@@ -1,13 +1,25 @@
-"""The core of one peer: takes stimuli, returns effects. Passes each stimulus to the machine that handles it.
+"""The state machine of one peer: dispatches each stimulus to a component and returns the resulting effects.
 
-`handle` is the only way to change a replica once it started, and it is synchronous: under trio, atomic. Every event
-that it writes or accepts is in a `Save` effect of the same batch, which the shell makes durable before all else.
+Once a replica has started, only `handle` changes it. `handle` is synchronous, and therefore atomic under trio. Every
+event that it writes or accepts appears in a `Save` effect of the same batch, and the daemon makes those durable before
+it executes any other effect.
 
-The machines: `event_log` takes in and writes events, `join_checker` lets newcomers in, `contacts` greets and announces,
-`event_exchange` syncs, `handover` takes whole clocks over, `prober` looks for lost members, `farewells` parts with
-former ones, `latecomers` removes those whose invitation had ended, `group_keys` has the key of those that remain,
-`own_name` notes what this machine is called, `local_requests` serves our user and runner, `decisions` claims and starts
-tasks. The daemon never touches them: it reads through the `queries` package, and stores through `persistence`.
+The main components are:
+
+- `event_log`: ingests and writes events
+- `join_checker`: admits joining peers
+- `contacts`: introductions and announcements
+- `event_exchange`: synchronizes events
+- `state_transfer`: receives whole clocks and partial snapshots
+- `prober`: probes suspected members
+- `removal_notices`: notifies and disconnects former members
+- `revoked_joins`: removes peers admitted by a revoked invitation
+- `group_keys`: maintains the key shared by the current members
+- `name_publisher`: publishes this machine's name
+- `local_requests`: handles requests of the local user and runner
+- `decisions`: claims and starts tasks
+
+The daemon does not access them directly. It reads through the `queries` package and stores through `persistence`.
 """
 
 from collections.abc import Iterable
@@ -112,11 +124,11 @@ from coterie_protocols.sync.peer_exchange import PeerExchange
 from coterie_protocols.sync.sync import Chance, Recovery, Sync
 
 SUSPICION_SHARES: Final = (1 / 12, 1 / 2)
-"""The shortest and the longest suspicion, in leases: the claims of a suspect have ended by then."""
+"""The minimum and maximum suspicion timeout, in leases. The leases of a suspect's claims have expired by then."""
 
 
 class Replica:
-    """The state machine of one peer. `stored` answers for events that left its memory."""
+    """The state machine of one peer. `stored` provides the events that are no longer in memory."""
 
     def __init__(
         self,
@@ -124,10 +136,10 @@ class Replica:
         coterie: Cid,
         stored: Headers,
         settings: ReplicaSettings,
-        chance: Chance,
-        aside: Headers | None = None,
+        rng: Chance,
+        staged: Headers | None = None,
     ) -> None:
-        """`aside` answers for events that are stored aside (`SetAside`)."""
+        """`staged` provides the events that were staged during a state transfer."""
         self.me: PeerId = key.peer_id
         self.settings = settings
         self.clock = Clock(coterie, stored)
@@ -137,14 +149,14 @@ class Replica:
         self.presence = Presence(SILENT_INTERVALS * settings.presence_interval_s, suspicions)
         self.scheduler = Scheduler(self.me, settings.scheduler, self.state, self.presence, settings.name)
         self.starter = WorkflowStarter(self.me, self.state, self.presence, self.scheduler.candidates)
-        self.sync = Sync(settings.sync_timeout_s, settings.anti_entropy_interval_s, chance)
+        self.sync = Sync(settings.sync_timeout_s, settings.anti_entropy_interval_s, rng)
         self.announcer = Announcer(
             settings.name,
             sorted(settings.scheduler.labels),
             settings.scheduler.slots,
             settings.announce_interval_s,
             settings.presence_interval_s,
-            chance,
+            rng,
             settings.scheduler.policy,
         )
         self.announcer.reached = self.scheduler.claimer.reached
@@ -176,13 +188,13 @@ class Replica:
         blob_copies = BlobCopies(self.me, self.state, self.presence)
         self._decisions = Decisions(blob_copies, self.scheduler, self.starter, self._event_log)
         self._head_merger = HeadMerger(self.me, self.clock, self.state, self.presence)
-        self._prober = Prober(key, coterie, self.presence, chance)
+        self._prober = Prober(key, coterie, self.presence, rng)
         self.group_keys = GroupKeys(key, coterie, self.state, self.presence, self.announcer)
         self.twin = Twin(key, self._prober, self._describe)
         self._member_addresses = MemberAddresses(self.peer_exchange, self.state, self.presence, self._credentials)
-        excerpts = Excerpts(self.clock, self.state, self._credentials)
+        partial_snapshots = Excerpts(self.clock, self.state, self._credentials)
         self._event_exchange = EventExchange(
-            self.me, self.sync, self.clock, self.state, self.presence, self.scheduler, self._recovery, excerpts
+            self.me, self.sync, self.clock, self.state, self.presence, self.scheduler, self._recovery, partial_snapshots
         )
         self._handover = Handover(
             self.clock,
@@ -190,7 +202,7 @@ class Replica:
             self.presence,
             self.sync,
             self._recovery,
-            Takeover(key, self.clock, self.state, self._credentials, aside or NoHeaders()),
+            Takeover(key, self.clock, self.state, self._credentials, staged or NoHeaders()),
             self._event_log,
             self._event_exchange,
         )
@@ -223,10 +235,10 @@ class Replica:
         )
 
     def load(self, events: Iterable[bytes], killed_during: Iterable[Cid] = (), derived: Derived | None = None) -> None:
-        """Takes in what this peer stored earlier; the bytes were verified when they were stored.
+        """Load the events that this peer stored earlier. Their signatures are not verified again.
 
-        `killed_during` are the claims whose tasks ran when its last daemon was killed. The events are those that came
-        after what `derived` follows from.
+        `killed_during` lists the claims whose tasks were running when the previous daemon was killed. If `derived` is
+        given, `events` must contain only the events stored after it was exported.
         """
         if derived is not None:
             vars(self.clock).update(derived.clock)
@@ -238,10 +250,10 @@ class Replica:
     def start(
         self, now: Instant, addresses: tuple[str, ...], boot_ms: int | None = None, *, draining: bool = False
     ) -> list[Effect]:
-        """Begins to act. A peer that is not alone first asks for the tail of its own log, which it may have lost.
+        """Start the replica. If there are other members, it first recovers the tail of its log, which it may have lost.
 
-        `boot_ms` orders this start after all earlier ones of the peer; without it the wall clock does.
-        With `draining` the peer takes no work.
+        `boot_ms` must be greater than at all earlier starts; it defaults to the wall clock. With `draining`, the peer
+        claims no tasks.
         """
         self.announcer.start(now.wall_ms if boot_ms is None else boot_ms)
         self.announcer.addresses = addresses
@@ -254,17 +266,17 @@ class Replica:
         return self._settle(Reaction(now, idle=True))
 
     def _look_at_all(self, now: Instant) -> None:
-        """Decides again, a little at a time, about all that may matter."""
+        """Add all runs that may need a decision to the backlog, which is processed incrementally."""
         runs = (run for run in self.state.runs if not self.state.is_past(run))
         self._decisions.put_off({(run.id, None) for run in runs if self._may_matter(run, now)})
 
     def _may_matter(self, run: Run, now: Instant) -> bool:
-        """May there be something to decide about a run of earlier? Of those that are over, the newest start others."""
+        """Return whether a run may need a decision: it is not over, or ended recently enough to trigger a workflow."""
         authority = self.state.authority
         return not run.is_over(authority) or now.wall_ms - (run.ended_ms(authority) or 0) < NEWS_MS_MAX
 
     def handle(self, stimulus: Stimulus, now: Instant) -> list[Effect]:
-        """Returns the effects of a stimulus."""
+        """Process a stimulus and return its effects."""
         reaction = Reaction(now, isinstance(stimulus, DeadlineReached))
         self.presence.suspicions.health.woke(self._due, now.monotonic)
         match stimulus:
@@ -308,30 +320,30 @@ class Replica:
             case WorkerLeft():
                 reaction.effects += self.scheduler.worker_left(stimulus.worker)
             case RoomChanged():
-                self.scheduler.member_limits.full = {each.member: each for each in stimulus.reached}
+                self.scheduler.member_limits.full = {usage.member: usage for usage in stimulus.reached}
                 self.announcer.want()
             case StopBegan():
                 ops, effects = self.scheduler.stop("the peer is shutting down", finish=stimulus.finish)
                 reaction.ops += ops
                 reaction.effects += effects
             case HistoryAged() if self.clock.excerpt is not None:
-                pass  # it says nothing of a clock that is still on its way
+                pass  # not meaningful until the full clock has arrived
             case HistoryAged():
                 may_write = not self._recovery.under_way(now.monotonic) and not self.sync.answering
                 self._forgetting.age(stimulus, reaction, may_write=may_write)
             case DeadlineReached():
-                pass  # `_settle` does what is due, after every stimulus
+                pass  # `_finish_reaction` runs due timers after every stimulus
             case _:
                 assert_never(stimulus)
         if any(isinstance(effect, TakeOver) for effect in reaction.effects):
             self._look_at_all(now)
-            return reaction.effects  # the new clock can be read once these are performed
+            return reaction.effects  # the new clock is readable only after these effects are executed
         return self._settle(reaction)
 
     def _received(self, stimulus: FrameReceived | GossipReceived, reaction: Reaction) -> None:
         peer = stimulus.peer
         if self.me in self.state.authority.former:
-            return  # what others say is no concern of ours any more
+            return  # a removed peer ignores all messages
         try:
             gossip = isinstance(stimulus, GossipReceived)
             message = (decode_announcement_untrusted if gossip else decode_frame_untrusted)(stimulus.data)
@@ -340,12 +352,12 @@ class Replica:
             else:
                 self._from_stranger(peer, message, reaction)
         except UnknownKind:
-            pass  # peers of later versions may say more
+            pass  # later releases may add kinds of frames
         except BadMessage as error:
             reaction.effects.append(Disconnect(peer, str(error)))
 
     def _from_stranger(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
-        """Reads only events from strangers: a newcomer sends those that make it a member."""
+        """Accept only events from a non-member: a joining peer sends the events that make it a member."""
         if isinstance(message, Events):
             self._join_checker.hear(peer, message.events, reaction)
 
@@ -368,7 +380,7 @@ class Replica:
                 self.group_keys.remind(peer, reaction)
             case SyncDone():
                 self._event_exchange.answered(peer, message, reaction)
-            case PeerRecords():  # are for members
+            case PeerRecords():  # sent only to members, so the sender knows us
                 self.presence.sighting(peer).knows_us = True
                 self._member_addresses.hear(peer, message, reaction)
             case Probe() if message.about == message.by == self.me:
@@ -384,7 +396,7 @@ class Replica:
             case GroupKey():
                 self.group_keys.hear(peer, message)
             case JoinRefused():
-                if message.reason != self._refused_for:  # it comes with every connection
+                if message.reason != self._refused_for:  # repeated on every connection
                     self._refused_for = message.reason
                     reaction.effects.append(TellRefusal(peer, message.reason))
             case Forgotten() | Excerpt():
@@ -397,31 +409,35 @@ class Replica:
                 assert_never(message)
 
     def _describe(self) -> str:
-        """Which machine this is, for people."""
+        """Return a human-readable description of this machine."""
         return " ".join((self.settings.name, *(f"at {address}" for address in self.announcer.addresses[:1])))
 
     def _heed_twin(self, reaction: Reaction) -> None:
-        """Takes nothing new while another daemon has our key, and leaves its tasks alone."""
+        """Stop claiming tasks while another daemon uses our key, and ignore that daemon's claims."""
         candidates = self.scheduler.candidates
-        has_twin = self.twin.is_there(reaction.now.monotonic)
-        if candidates.has_twin == has_twin:
+        has_duplicate = self.twin.is_there(reaction.now.monotonic)
+        if candidates.has_twin == has_duplicate:
             return
-        candidates.has_twin = has_twin
-        if not has_twin:  # others heed the daemon that started last, and know its addresses
+        candidates.has_twin = has_duplicate
+        if not has_duplicate:  # peers use the announcements and addresses of the daemon that started last
             self.announcer.start(reaction.now.wall_ms)
             self._member_addresses.move(self.announcer.addresses, reaction)
         self._draining.show()
-        told = encode_message(self.announcer.compose(self.clock, tuple(self.scheduler.held)))
+        announcement = encode_message(self.announcer.compose(self.clock, tuple(self.scheduler.held)))
         members = self.presence.connected(self.state.members)
-        reaction.effects += [TellTwin(self.twin.machine), Changed(None), *(Send(each, told) for each in members)]
+        reaction.effects += [
+            TellTwin(self.twin.machine),
+            Changed(None),
+            *(Send(member, announcement) for member in members),
+        ]
         self._decisions.put_off({(run.id, None) for run in self.state.unfinished})
 
     def _company(self) -> bytes:
-        others = self.presence.connected(self.state.members)
-        return company_of((self.me, *others)) if others else b""
+        connected = self.presence.connected(self.state.members)
+        return company_of((self.me, *connected)) if connected else b""
 
     def _settle(self, reaction: Reaction) -> list[Effect]:
-        """Ends the reaction to any stimulus: decides about new events, then does what is due."""
+        """Finish the reaction to any stimulus: process new events, then run the timers that are due."""
         now = reaction.now.monotonic
         self._heed_twin(reaction)
         if not self._recovery.under_way(now):
@@ -458,7 +474,7 @@ class Replica:
         return reaction.effects
 
     def deadline(self, now: Instant) -> float:
-        """The monotonic time at which `DeadlineReached` is due; infinity if never."""
+        """Return the monotonic time at which `DeadlineReached` is due, or infinity if nothing is scheduled."""
         times = [
             self._contacts.announce_due(),
             self.sync.deadline(),
@@ -476,13 +492,13 @@ class Replica:
             times.append(float("inf") if self.sync.answering else self.group_keys.deadline())
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))
-        self._due = min(times)  # so that we notice when we are late
+        self._due = min(times)  # used to detect late timers
         return self._due
 
     def say_goodbye(self, now: Instant) -> list[Effect]:
-        """The last announcement: others need not wait for this peer any more."""
+        """Send the final announcement, so that other peers stop waiting for this one."""
         return self._contacts.say_goodbye(now)
 
     def lineage(self) -> tuple[Event, ...]:
-        """The entries that made this peer a member: the genesis, those of the issuers in between, and its own."""
+        """Return the entries that made this peer a member: the genesis, each issuer's entry, and its own."""
         return self._credentials.lineage()

@@ -7,7 +7,7 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 
 @dataclass(frozen=True, slots=True)
 class ReplicaSettings:
-    """The settings of one peer. Times in seconds."""
+    """The settings of one peer. Times are in seconds."""
 
     name: str
     scheduler: SchedulerSettings
@@ -17,4 +17,4 @@ class ReplicaSettings:
     sync_timeout_s: float = 10.0
     recover_timeout_s: float = 3.0
     keeps_all: bool = False
-    """Does it go on showing runs that others forget?"""
+    """Whether this peer still shows runs that other members have pruned."""

@@ -1,4 +1,4 @@
-"""Derives runs, tasks and groups from the events, and decides which tasks this peer claims, starts and stops.
+"""Derives runs, tasks and concurrency groups from events, and decides which tasks this peer claims, starts and stops.
 
-It runs nothing: it returns effects.
+This package executes nothing itself. It only returns effects.
 """

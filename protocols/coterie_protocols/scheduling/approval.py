@@ -1,7 +1,8 @@
-"""Handles tasks that wait for an approval. Their labels name the deployment environments and the approvers.
+"""Approval gates: tasks that wait for approval. Their labels name the deployment environments and the approvers.
 
-Such a gate is a deferred task. No machine offers its labels, so none claims it by itself, also none that knows of no
-approvals. To approve is to claim it: the job then takes its place, as the cells of a matrix do.
+A gate is a deferred task. No machine offers its labels, so none claims it automatically, even with a release that does
+not support approvals. An approver approves by claiming the gate, and the job then replaces it like a matrix
+combination.
 """
 
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.names import LABELS_MAX, PeerId
 
-if TYPE_CHECKING:  # a run on this machine alone needs nothing of the clock
+if TYPE_CHECKING:  # standalone runs must not have to import the clock
     from coterie_protocols.clock.ops import TaskSpec
     from coterie_protocols.membership.authority import Authority
     from coterie_protocols.scheduling.run import Run
@@ -19,52 +20,52 @@ if TYPE_CHECKING:  # a run on this machine alone needs nothing of the clock
 
 APPROVERS_MAX: Final = 16
 GATED_MAX: Final = LABELS_MAX - APPROVERS_MAX
-"""The number of environments that one gate can name."""
+"""The maximum number of environments that one gate can name."""
 _ENVIRONMENT: Final = "approval:"
 _APPROVER: Final = "approver:"
 
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """An approval that a task waits for: one of `approvers` lets it use `environments`."""
+    """A required approval: one of `approvers` must allow the task to use `environments`."""
 
     environments: tuple[str, ...]
     approvers: tuple[PeerId, ...]
 
     def labels(self) -> tuple[str, ...]:
-        """The labels of the task."""
+        """Encode the gate as task labels."""
         return (*(_ENVIRONMENT + name for name in self.environments), *(_APPROVER + peer for peer in self.approvers))
 
 
 def gate_of(task: "TaskSpec") -> Gate | None:
-    """The gate that a task stands for; None for other tasks."""
+    """Return the gate that a task represents, or None if it is not a gate."""
     if not task.deferred or not task.labels:
         return None
-    environments = tuple(each.removeprefix(_ENVIRONMENT) for each in task.labels if each.startswith(_ENVIRONMENT))
-    approvers = tuple(PeerId(each.removeprefix(_APPROVER)) for each in task.labels if each.startswith(_APPROVER))
+    environments = tuple(label.removeprefix(_ENVIRONMENT) for label in task.labels if label.startswith(_ENVIRONMENT))
+    approvers = tuple(PeerId(label.removeprefix(_APPROVER)) for label in task.labels if label.startswith(_APPROVER))
     return Gate(environments, approvers) if environments else None
 
 
 def asking(run: "Run", authority: "Authority") -> "tuple[tuple[TaskSpec, Gate], ...]":
-    """The tasks of a run that wait for nothing but an approval."""
+    """Return the tasks of a run that are waiting only for an approval."""
     gates = [(spec, gate) for spec in run.specs.values() if (gate := gate_of(spec)) is not None]
     return tuple((spec, gate) for spec, gate in gates if run.view(spec.id, authority).ready)
 
 
 def approval_of(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, DoneRecord] | None":
-    """The gate that a task replaced, and the result by which an approver let it pass."""
-    place = run.places.get(task)
-    gate = None if place is None else gate_of(place)
-    if place is None or gate is None:
+    """Return the gate that a task replaced, and the result by which an approver approved it."""
+    gate_spec = run.places.get(task)
+    gate = None if gate_spec is None else gate_of(gate_spec)
+    if gate_spec is None or gate is None:
         return None
-    done = run.standing(place.id, authority).done
+    done = run.standing(gate_spec.id, authority).done
     return (gate, done) if done is not None and done.header.author in gate.approvers else None
 
 
 def looks_first(run: "Run", task: "TaskView", me: PeerId, authority: "Authority") -> bool:
-    """Must the peer `me` find out whether the `if` of a job holds, before anybody is asked to approve it?
+    """Return whether the local peer must evaluate the job's `if` before approval is requested.
 
-    The submitter of the run does so, or where that may not work, each approver.
+    The submitter of the run does this or, if the submitter lacks the `work` role, each approver.
     """
     gate = gate_of(task.spec)
     if gate is None or run.submission is None or not task.spec.conditional or task.standing.attempt > 1:
@@ -74,22 +75,27 @@ def looks_first(run: "Run", task: "TaskView", me: PeerId, authority: "Authority"
 
 
 def check_decision(run: "Run | None", task: str, me: PeerId, authority: "Authority") -> None:
-    """Raises UserError where there is nothing for the peer `me` to decide about a task."""
+    """Raise UserError if the local peer cannot approve or reject the task."""
     if run is None or task not in run.specs:
         raise NotFound(f"no such task: {task!r}", "see: coterie workflow list")
     gate = gate_of(run.specs[task])
     if gate is None:
-        raise UserError(f"{task} waits for no approval", f"see: coterie workflow status {run.id}")
+        raise UserError(f"{task} is not waiting for approval", f"see: coterie workflow status {run.id}")
     if me not in gate.approvers:
-        message = f"{task} waits for the approval of others: the environment {', '.join(gate.environments)} names them"
+        message = (
+            f"this machine may not approve {task}: it is not an approver of the environment "
+            f"{', '.join(gate.environments)}"
+        )
         raise NotAllowed(message, f"see: coterie workflow status {run.id}")
     if not authority.may(me, "work"):
-        raise NotAllowed("this peer may not work, and so cannot approve", "ask an admin for the role work")
+        raise NotAllowed(
+            "this peer cannot approve because it does not have the work role", "ask an admin for the work role"
+        )
     if status := run.view(task, authority).status:
-        raise UserError(f"{task} has ended: {status}", f"run it again: coterie workflow rerun {run.id}")
+        raise UserError(f"{task} has already finished: {status}", f"run it again: coterie workflow rerun {run.id}")
 
 
 def decision(request: "ApprovalDecided") -> str:
-    """The decision and its comment, as other members read them."""
-    said = "rejected" if request.reject else "approved"
-    return f"{said}: {request.comment}" if request.comment else said
+    """Format the decision and its comment for other members."""
+    verdict = "rejected" if request.reject else "approved"
+    return f"{verdict}: {request.comment}" if request.comment else verdict

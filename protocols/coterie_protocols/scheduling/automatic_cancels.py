@@ -1,8 +1,8 @@
-"""Recognises cancels that follow from a concurrency group or a schedule. Any member may write these, for any run.
+"""Recognizes cancels that a concurrency group or a schedule requires. Any member may write these, for any run.
 
-They are judged by their causal past alone, so that all peers judge alike, in whatever order events arrive. The
-judgement covers all that `Groups.overruled` asks for: a cancel that was written and did not count would be written
-without end.
+A cancel is evaluated only against its causal past, so all peers agree regardless of the order in which events arrive.
+The rules here must accept every cancel that `ConcurrencyGroups.find_preemptions` produces: a cancel that had no effect
+would be written again forever.
 """
 
 from bisect import bisect_left, insort
@@ -17,15 +17,15 @@ from coterie_protocols.clock.ops import Cancel, Expand, Group, RunId, Submit, Ta
 from coterie_protocols.encoding import Cid
 
 SCHEDULE: Final = "schedule"
-"""The event name of runs that a schedule started."""
+"""The event name of scheduled runs."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Entrant:
-    """A run, or with `task` one of its tasks, that names a group, and the event that says so, `cid`.
+    """A run, or one of its tasks if `task` is set, that names a concurrency group in the event `cid`.
 
-    `came` is the place of the submission among others. It is None for what may take its turn later than that: a task
-    with needs, or a cell.
+    `arrival` orders the submission among other submissions. It is None for participants that may arrive later than
+    their submission: tasks with needs, and matrix combinations.
     """
 
     cid: Cid
@@ -37,12 +37,12 @@ class _Entrant:
 
     @property
     def age(self) -> tuple[int, Cid]:
-        """The order of the events that named the group; the least is the oldest."""
+        """The order of the events that name the group, oldest first."""
         return self.lamport, self.cid
 
 
 class AutomaticCancels:
-    """The runs, groups and schedules that can call for a cancel, from all members."""
+    """An index of the concurrency groups and scheduled runs that can justify a cancel."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -52,54 +52,53 @@ class AutomaticCancels:
         self._covered: dict[tuple[Cid, RunId, str], bool] = {}
 
     def take(self, event: Event) -> None:
-        """Takes in an event that has cancels: the runs that it submits may be the reason."""
+        """Index an event that contains cancels, because the scheduled runs that it submits may justify them."""
         submits = [op for op in event.ops if isinstance(op, Submit) and op.event == SCHEDULE]
-        begun = {op.occasion.workflow for op in submits if op.occasion is not None}
-        if begun:
-            self._scheduled[event.cid] = event.header.lamport, begun
+        workflows = {op.occasion.workflow for op in submits if op.occasion is not None}
+        if workflows:
+            self._scheduled[event.cid] = event.header.lamport, workflows
 
     def submit(self, run: RunId, header: Header, op: Submit) -> None:
-        """Takes in a run."""
-        came = header.lamport, run
+        """Index the groups that a run and its tasks name."""
+        arrival = header.lamport, run
         if op.group is not None:
-            self._enter(_Entrant(header.cid, header.lamport, run, "", op.group, came))
+            self._enter(_Entrant(header.cid, header.lamport, run, "", op.group, arrival))
         for task in op.tasks:
-            self._name(header, run, task, None if task.needs else came)
+            self._name(header, run, task, None if task.needs else arrival)
 
     def expand(self, header: Header, op: Expand) -> None:
-        """Takes in the cells of a deferred task."""
-        for cell in op.tasks:
-            self._name(header, op.run, cell, None)
+        """Index the groups that the matrix combinations of a deferred task name."""
+        for combination in op.tasks:
+            self._name(header, op.run, combination, None)
 
-    def _name(self, header: Header, run: RunId, task: TaskSpec, came: tuple[int, RunId] | None) -> None:
+    def _name(self, header: Header, run: RunId, task: TaskSpec, arrival: tuple[int, RunId] | None) -> None:
         if task.group is not None:
-            self._enter(_Entrant(header.cid, header.lamport, run, task.id, task.group, came))
+            self._enter(_Entrant(header.cid, header.lamport, run, task.id, task.group, arrival))
 
-    def _enter(self, entrant: _Entrant) -> None:
-        insort(self._entrants.setdefault(entrant.group.name, []), entrant, key=lambda each: each.age)
-        self._groups_of.setdefault((entrant.run, entrant.task), []).append(entrant)
+    def _enter(self, reference: _Entrant) -> None:
+        insort(self._entrants.setdefault(reference.group.name, []), reference, key=lambda other: other.age)
+        self._groups_of.setdefault((reference.run, reference.task), []).append(reference)
 
-    def forget(self, gone: AbstractSet[RunId]) -> None:
-        """Drops runs."""
+    def forget(self, run_ids: AbstractSet[RunId]) -> None:
         self._entrants = {
-            name: kept
-            for name, entrants in self._entrants.items()
-            if (kept := [each for each in entrants if each.run not in gone])
+            name: remaining
+            for name, references in self._entrants.items()
+            if (remaining := [value for value in references if value.run not in run_ids])
         }
-        self._groups_of = {key: each for key, each in self._groups_of.items() if key[0] not in gone}
-        until = self._clock.cut.lamport  # nobody asks for the reason of earlier cancels: see `cover`
-        self._scheduled = {cid: each for cid, each in self._scheduled.items() if each[0] > until}
+        self._groups_of = {key: value for key, value in self._groups_of.items() if key[0] not in run_ids}
+        horizon_lamport = self._clock.cut.lamport  # earlier cancels need no justification: see `is_justified`
+        self._scheduled = {cid: value for cid, value in self._scheduled.items() if value[0] > horizon_lamport}
         self.judge_again()
 
     def judge_again(self) -> None:
-        """Drops what was found out about the past of cancels."""
+        """Discard the cached results, which depend on the causal past of each cancel."""
         self._covered.clear()
 
     def cover(self, header: Header, op: Cancel, run: tuple[Header, Submit]) -> bool:
-        """Does a group or a schedule call for this cancel of `run`?"""
-        cut, is_new = self._clock.cut, self._clock.excerpt is not None
-        if run[0].lamport <= cut.lamport and (not is_new or cut.covers(header)):
-            return True  # what called for it may be forgotten
+        """Return whether a concurrency group or a schedule requires this cancel of `run`."""
+        horizon, is_partial = self._clock.cut, self._clock.excerpt is not None
+        if run[0].lamport <= horizon.lamport and (not is_partial or horizon.covers(header)):
+            return True  # the justifying event may have been pruned
         key = header.cid, op.run, op.task
         if key not in self._covered:
             self._covered[key] = self._is_for_next_time(header, run[1]) or self._is_for_group(header, op, run[0])
@@ -107,39 +106,42 @@ class AutomaticCancels:
 
     def _is_for_group(self, header: Header, op: Cancel, submission: Header) -> bool:
         return any(
-            self._gives_way(header, op, each.group.name, submission)
-            for each in self._groups_of.get((op.run, op.task), ())
-            if each.cid == submission.cid or self._knows_any(header, [each])
+            self._gives_way(header, op, reference.group.name, submission)
+            for reference in self._groups_of.get((op.run, op.task), ())
+            if reference.cid == submission.cid or self._knows_any(header, [reference])
         )
 
     def _is_for_next_time(self, header: Header, submit: Submit) -> bool:
-        """Does the event submit the next run of the schedule that started this one?"""
-        _, begun = self._scheduled.get(header.cid, (0, set[str]()))
-        return submit.event == SCHEDULE and submit.occasion is not None and submit.occasion.workflow in begun
+        """Return whether the event also submits the next scheduled run of the same workflow."""
+        _, workflows = self._scheduled.get(header.cid, (0, set[str]()))
+        return submit.event == SCHEDULE and submit.occasion is not None and submit.occasion.workflow in workflows
 
     def _gives_way(self, header: Header, op: Cancel, group: str, submission: Header) -> bool:
-        """Did the author know of a run or task in the group that may be newer, and that this one must make room for?"""
-        entrants = self._entrants[group]
-        known = bisect_left(entrants, header.lamport, key=lambda each: each.lamport)
-        came = submission.lamport, op.run
-        rivals = [
-            each
-            for each in entrants[:known]
-            if (op.waiting or each.group.cancel_in_progress)
-            and (each.came is None or each.came >= came)
-            and _are_rivals(each, op)
+        """Return whether the author knew of a possibly newer participant in the group that preempts the target."""
+        references = self._entrants[group]
+        earlier_count = bisect_left(references, header.lamport, key=lambda reference: reference.lamport)
+        arrival = submission.lamport, op.run
+        competitors = [
+            reference
+            for reference in references[:earlier_count]
+            if (op.waiting or reference.group.cancel_in_progress)
+            and (reference.came is None or reference.came >= arrival)
+            and _are_rivals(reference, op)
         ]
-        # Nearly always the author had just heard of the newest one: then the walk is short.
-        return self._knows_any(header, rivals[-1:]) or self._knows_any(header, rivals)
+        # The author has almost always just received the newest one, so trying it first keeps the graph walk short.
+        return self._knows_any(header, competitors[-1:]) or self._knows_any(header, competitors)
 
-    def _knows_any(self, header: Header, entrants: Sequence[_Entrant]) -> bool:
-        """Did the author know one of them? Who has an excerpt takes it that all know what is in there."""
-        excerpt = self._clock.excerpt
-        if excerpt is not None and any(each.lamport <= excerpt.lamport for each in entrants):
+    def _knows_any(self, header: Header, references: Sequence[_Entrant]) -> bool:
+        """Return whether any of the references is in the causal past of `header`.
+
+        A peer with a partial snapshot assumes that every author knows the events in the snapshot.
+        """
+        snapshot = self._clock.excerpt
+        if snapshot is not None and any(reference.lamport <= snapshot.lamport for reference in references):
             return True
-        return self._clock.knows_any(header, entrants)
+        return self._clock.knows_any(header, references)
 
 
-def _are_rivals(entrant: _Entrant, op: Cancel) -> bool:
-    """A run is no rival of its own tasks, and nothing is a rival of itself."""
-    return entrant.run != op.run or ("" not in (entrant.task, op.task) and entrant.task != op.task)
+def _are_rivals(reference: _Entrant, op: Cancel) -> bool:
+    """Return False if the reference is the target itself, or if one is a run and the other is a task of that run."""
+    return reference.run != op.run or ("" not in (reference.task, op.task) and reference.task != op.task)

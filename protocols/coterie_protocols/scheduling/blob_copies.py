@@ -1,4 +1,4 @@
-"""Chooses the blobs of which a peer keeps a copy, so that they outlive the machine that made them."""
+"""Chooses the blobs that this peer replicates, so that they outlive the machine that produced them."""
 
 import hashlib
 from collections.abc import Iterator
@@ -17,19 +17,21 @@ from coterie_protocols.scheduling.state import State
 
 @dataclass(frozen=True, slots=True)
 class BlobCopies:
-    """The copies that the peer `me` keeps."""
+    """The replication policy of the local peer `me`."""
 
     me: PeerId
     state: State
     presence: Presence
 
     def fetches(self, event: Event, *, old: bool = False) -> Iterator[FetchBlobs]:
-        """Yields the fetches that an event of another member calls for.
+        """Yield the blob fetches that another member's event requires.
 
-        A peer with the role `work` copies the plans and source trees of open runs and registered workflows, since it
-        may have to run them. Of `old` results only the run's submitter still makes copies. A copy counts against the
-        disk limit of the member that submitted the run or registered the workflow. Results of our own runs count
-        against the worker: we have no limit, and a worker can make results of any size.
+        A peer with the `work` role replicates the plans and source trees of unfinished runs and registered workflows,
+        because it may have to execute them. The results in `old` events are replicated only by the run's submitter.
+
+        A copy counts against the disk quota of the member that submitted the run or registered the workflow. Results of
+        our own runs count against the member that produced them, because we have no quota and results can have any
+        size.
         """
         author, authority = event.header.author, self.state.authority
         for index, op in enumerate(event.ops):
@@ -39,10 +41,10 @@ class BlobCopies:
                 run = self.state.run(run_id(event.cid, index))
                 is_open = run is not None and run.status(authority) in ("queued", "running")
                 blobs = blobs_of(op) if is_open and authority.may(self.me, "work") else ()
-            elif isinstance(op, Register) and not op.shared:  # whoever takes a shared one over registers it anew
+            elif isinstance(op, Register) and not op.shared:  # the next owner of a shared one registers it again
                 registration = self.state.registrations.get(op.name)
-                stands = registration is not None and registration.header.cid == event.cid
-                blobs = blobs_of(op) if stands else ()
+                is_current = registration is not None and registration.header.cid == event.cid
+                blobs = blobs_of(op) if is_current else ()
             elif isinstance(op, Done) and authority.allows(event.header, "work"):
                 run = self.state.run(op.run)
                 if run is not None and run.submission is not None:
@@ -53,16 +55,22 @@ class BlobCopies:
                 yield FetchBlobs(blobs, (author,), member)
 
     def _share_of(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
-        """The blobs of a result that this peer keeps: all for the run's submitter, or in its absence for the worker
-        nearest to the event, who also keeps the caches."""
+        """Select the blobs of a result that this peer replicates.
+
+        The run's submitter replicates the log, steps and artifacts. If it is offline or produced them itself, the
+        member nearest to the event does so instead. The nearest member also replicates the caches.
+        """
         if old:
             return blobs_of(op) if submitter == self.me else ()
         authority = self.state.authority
-        told, caches = blobs_of(op), tuple(cache.blob for cache in op.caches)
+        blobs, caches = blobs_of(op), tuple(cache.blob for cache in op.caches)
         if submitter == self.me and not caches:
-            return told
-        here = {peer for peer in authority.members if peer == self.me or self.presence.alive(peer)}
-        workers = [peer for peer in here - {event.header.author} if authority.may(peer, "work")]
-        nearest = rank(hashlib.sha256(event.cid.encode()).digest(), workers)[:1] == [self.me]
-        away = submitter not in here or submitter == event.header.author
-        return (*(told if submitter == self.me or (nearest and away) else ()), *(caches if nearest else ()))
+            return blobs
+        online = {peer for peer in authority.members if peer == self.me or self.presence.alive(peer)}
+        workers = [peer for peer in online - {event.header.author} if authority.may(peer, "work")]
+        is_nearest = rank(hashlib.sha256(event.cid.encode()).digest(), workers)[:1] == [self.me]
+        needs_substitute = submitter not in online or submitter == event.header.author
+        return (
+            *(blobs if submitter == self.me or (is_nearest and needs_substitute) else ()),
+            *(caches if is_nearest else ()),
+        )

@@ -1,7 +1,8 @@
-"""Keeps the list of caches that jobs saved for later runs.
+"""Indexes the caches that jobs have saved for later runs.
 
-Under one key the newest counts, though a cache is never changed: a job saves none where it finds one. But what lies on
-no machine any more cannot be found, and must not bar its key for ever. The oldest make room for new ones.
+Caches are immutable: a job does not save a cache if it finds one for the key. The newest cache for a key still wins,
+because a cache whose blob no longer exists on any machine must not block its key forever. The oldest caches are evicted
+first.
 """
 
 from collections.abc import Iterable
@@ -17,28 +18,30 @@ _PRINT_BYTES: Final = 6
 _PLACES: Final = 4096
 
 _Saved = tuple[int, Cid, int, int]
-"""(Lamport time, event, index of the op, place in it)."""
+"""(Lamport time, event, op index, position in the op)."""
 
 
 class Prints:
-    """A set of blobs, in six bytes for each. Of 10^14 others it takes one to be in it: then a cache stays too long."""
+    """A compact set of blobs that uses six bytes per blob.
+
+    The false-positive rate is about 1e-14, and a false positive only delays the eviction of a cache.
+    """
 
     def __init__(self) -> None:
-        self._prints: dict[int, bytearray] = {}  # parts of the blobs' hashes, one after the other, by another part
+        self._prints: dict[int, bytearray] = {}  # bucket -> concatenated fingerprints
 
     def add(self, blob: Cid) -> None:
-        """Adds a blob."""
         if blob not in self:
-            place, sought = _print(blob)
-            self._prints.setdefault(place, bytearray()).extend(sought)
+            bucket, fingerprint = _print(blob)
+            self._prints.setdefault(bucket, bytearray()).extend(fingerprint)
 
     def __contains__(self, blob: Cid) -> bool:
-        place, sought = _print(blob)
-        known = self._prints.get(place, b"")
-        at = known.find(sought)
-        while at % _PRINT_BYTES and at >= 0:  # parts of two others
-            at = known.find(sought, at + 1)
-        return at >= 0
+        bucket, fingerprint = _print(blob)
+        fingerprints = self._prints.get(bucket, b"")
+        offset = fingerprints.find(fingerprint)
+        while offset % _PRINT_BYTES and offset >= 0:  # an unaligned match spans two fingerprints
+            offset = fingerprints.find(fingerprint, offset + 1)
+        return offset >= 0
 
 
 def _print(blob: Cid) -> tuple[int, bytes]:
@@ -47,7 +50,7 @@ def _print(blob: Cid) -> tuple[int, bytes]:
 
 
 class Caches:
-    """All caches that were ever saved. The newest `caches_max` by authors that may work count."""
+    """All caches ever saved. Only the newest `caches_max` whose authors had the `work` role can be restored."""
 
     def __init__(self, caches_max: int = CACHES_KNOWN_MAX) -> None:
         self._caches_max = caches_max
@@ -56,44 +59,44 @@ class Caches:
         self._blobs_beside = Prints()
 
     def keep_for_others(self, blobs: Iterable[Cid]) -> None:
-        """Marks blobs that something else names too, so that they are not removed with a cache."""
+        """Record blobs that are referenced other than as a cache, so that they are not deleted with a cache."""
         for blob in blobs:
             self._blobs_beside.add(blob)
 
     def is_named_beside(self, blob: Cid) -> bool:
-        """Does something else than a cache name a blob?"""
+        """Return whether a blob is referenced other than as a cache."""
         return blob in self._blobs_beside
 
     def take(self, header: Header, index: int, op: Done) -> None:
-        """Takes the caches of a job that has ended, whatever its result."""
-        for place, cache in enumerate(op.caches):
-            self._saved[header.lamport, header.cid, index, place] = header, cache
+        """Record the caches of a finished job, regardless of its status."""
+        for position, cache in enumerate(op.caches):
+            self._saved[header.lamport, header.cid, index, position] = header, cache
             self._known = None
 
     @property
     def removable(self) -> tuple[Cache, ...]:
-        """All caches whose blobs nothing else names, whether they count or not."""
+        """All caches whose blobs have no other reference, whether or not they can be restored."""
         return tuple(cache for _, cache in self._saved.values() if cache.blob not in self._blobs_beside)
 
     def known(self, authority: Authority) -> tuple[Cache, ...]:
-        """The caches that jobs can restore, newest first."""
+        """Return the caches that jobs can restore, newest first."""
         if self._known is None or self._known[0] is not authority:
             self._known = authority, self._judge(authority)
         return self._known[1]
 
     def events(self, authority: Authority) -> set[Cid]:
-        """The events of the caches that jobs can restore."""
-        known = {cache.blob for cache in self.known(authority)}
-        return {saved[1] for saved, (_, cache) in self._saved.items() if cache.blob in known}
+        """Return the events that saved the restorable caches."""
+        blobs = {cache.blob for cache in self.known(authority)}
+        return {order[1] for order, (_, cache) in self._saved.items() if cache.blob in blobs}
 
     def _judge(self, authority: Authority) -> tuple[Cache, ...]:
-        kept: dict[tuple[str, str, str], Cache] = {}
-        for saved in sorted(self._saved):
-            header, cache = self._saved[saved]
+        newest: dict[tuple[str, str, str], Cache] = {}
+        for order in sorted(self._saved):
+            header, cache = self._saved[order]
             if authority.allows(header, "work"):
                 key = cache.key, cache.version, cache.scope
-                kept.pop(key, None)
-                kept[key] = cache
-        for key in list(kept)[: -self._caches_max]:
-            del kept[key]
-        return tuple(reversed(kept.values()))
+                newest.pop(key, None)
+                newest[key] = cache
+        for key in list(newest)[: -self._caches_max]:
+            del newest[key]
+        return tuple(reversed(newest.values()))

@@ -1,4 +1,4 @@
-"""Ranks the members that could run a task, and tells how long this peer waits for nearer ones."""
+"""Ranks the members that could execute a task, and computes how long this peer waits for nearer ones."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -19,7 +19,7 @@ from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
 @dataclass(slots=True)
 class Candidates:
-    """The members as workers, as the peer `me` sees them."""
+    """The local view of the members' labels, slots, policies and workers."""
 
     me: PeerId
     settings: SchedulerSettings
@@ -28,15 +28,17 @@ class Candidates:
     policy: Policy = field(init=False)
     workers: WorkersHere = field(default_factory=WorkersHere)
     draining: bool = False
-    """Does this peer take nothing new, as its user or an admin wants?"""
+    """Whether the user or an admin has asked this peer to claim no new tasks."""
     has_twin: bool = False
-    """Does another daemon with the key of this one run?"""
+    """Whether another daemon is running with this peer's key."""
 
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
 
     def wait(self, open_task: OpenTask, free: Mapping[PeerId, int]) -> float | None:
-        """The seconds for which this peer leaves a task to nearer ones; None if it cannot run the task itself."""
+        """Return how many seconds to wait for nearer peers before claiming, or None if this peer cannot execute the
+        task.
+        """
         if not self.serves(open_task):
             return None
         stagger = self.settings.careful_stagger_s if open_task.careful else self.settings.stagger_s
@@ -45,7 +47,7 @@ class Candidates:
         return stagger * sum(1 for peer in nearer if self._is_free(peer, open_task.tags, free))
 
     def serves(self, open_task: OpenTask) -> bool:
-        """Does this peer run such tasks at all?"""
+        """Return whether this peer's role, labels and policy allow it to execute the task."""
         if not self._offers(self.me, open_task) or not self.state.authority.may(self.me, "work"):
             return False
         return not self.refusal_by(self.me, open_task.facts)
@@ -65,13 +67,13 @@ class Candidates:
         return self.has_worker(peer, open_task.tags, free=peer == self.me)
 
     def has_worker(self, peer: PeerId, tags: Tags, *, free: bool = False) -> bool:
-        """Has a member a worker for tasks with these tags, as far as it announces them? With `free`, one that waits."""
+        """Return whether a member has a worker for these tags, as far as is known. With `free`, it must be idle."""
         return any(takes(offered, tags) for offered in self._workers_of(peer, free))
 
     def rivals(self, tags: Tags) -> frozenset[PeerId]:
-        """The other members here that have workers for tasks with these tags."""
-        others = (peer for peer in self.state.members if peer != self.me)
-        return frozenset(peer for peer in others if self.presence.alive(peer) and self.has_worker(peer, tags))
+        """Return the other online members that have workers for these tags."""
+        peers = (peer for peer in self.state.members if peer != self.me)
+        return frozenset(peer for peer in peers if self.presence.alive(peer) and self.has_worker(peer, tags))
 
     def _workers_of(self, peer: PeerId, free: bool) -> Iterable[Tags]:
         if peer == self.me:
@@ -92,7 +94,7 @@ class Candidates:
         return open_task.ranking
 
     def labels_of(self, peer: PeerId) -> frozenset[str]:
-        """The labels of a peer in lower case: from its announcement, or from its join."""
+        """Return a peer's labels in lower case, from its announcement or else from its entry."""
         if peer == self.me:
             return self.settings.labels
         announcement = self.presence.sighting(peer).announcement
@@ -101,47 +103,55 @@ class Candidates:
         return frozenset(label.lower() for label in labels)
 
     def offers(self, peer: PeerId, labels: frozenset[str]) -> bool:
-        """Does a peer offer these labels, given in lower case? Its own id is one, for jobs that no other can do."""
+        """Return whether a peer offers all of these lowercase labels.
+
+        Its peer id counts as a label, so that a job can target one machine.
+        """
         return labels - {peer.lower()} <= self.labels_of(peer)
 
     def policy_of(self, peer: PeerId) -> Policy:
-        """The policy that a peer announces; without an announcement it serves everything."""
+        """Return the policy that a peer announces. Without an announcement, everything is allowed."""
         if peer == self.me:
             return self.policy
         announcement = self.presence.sighting(peer).announcement
         return announcement.policy if announcement else EVERYTHING
 
     def facts_of(self, run: Run, task: TaskSpec) -> TaskFacts | None:
-        """The facts by which policies judge a task; None while the run is not known, and for duties of members."""
+        """Return the facts that policies check. Return None for a singleton task or if the submission is unknown."""
         if run.submission is None or is_duty(run.submission.op):
             return None
         facts = task_facts(run.submission.op, self.state.owners(run), task)
         return facts if tags_of(run.submission.op) is None else replace(facts, for_worker=True)
 
     def refusal_by(self, peer: PeerId, facts: TaskFacts | None) -> str:
-        """The reason why a peer's policy refuses a task; empty if it does not, or if nothing has to run."""
+        """Return why a peer's policy rejects a task, or "" if it accepts the task or there are no facts to check."""
         policy = self.policy_of(peer)
         return "" if facts is None or policy == EVERYTHING else refusal(policy, facts)
 
     def account(self, run: Run) -> PeerId:
-        """The member whose limits on this machine a run counts against: its submitter.
+        """Return the member whose quota on this machine a run counts against, normally its submitter.
 
-        Runs that this machine started for a registered workflow count against the member that registered it.
+        A run that this machine started for a registered workflow counts against the member that registered the
+        workflow.
         """
-        assert run.submission is not None, "only submitted runs take up anything"
-        submitter, occasion = run.submission.header.author, run.submission.op.occasion
-        known = self.state.registrations.get(occasion.workflow) if occasion else None
-        return submitter if submitter != self.me or known is None or known.op.shared else known.header.author
+        assert run.submission is not None, "only submitted runs count against a quota"
+        submitter, trigger_key = run.submission.header.author, run.submission.op.occasion
+        registration = self.state.registrations.get(trigger_key.workflow) if trigger_key else None
+        return (
+            submitter
+            if submitter != self.me or registration is None or registration.op.shared
+            else registration.header.author
+        )
 
     def limits_at(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
-        """The limits of these that a member has reached on another machine, as that machine announces."""
+        """Return the limits, out of `limits`, that `member` has reached according to the announcement of `peer`."""
         announcement = self.presence.sighting(peer).announcement
         if announcement is None or peer == member:
             return ()
-        return tuple(each for each in announcement.reached if each.member == member and each.limit in limits)
+        return tuple(usage for usage in announcement.reached if usage.member == member and usage.limit in limits)
 
     def slots_of(self, peer: PeerId) -> int:
-        """The number of tasks that a peer runs at once, from its announcement or its join."""
+        """Return the number of tasks that a peer runs concurrently, from its announcement or else from its entry."""
         if peer == self.me:
             return 0 if self.paused else self.settings.slots
         announcement = self.presence.sighting(peer).announcement
@@ -150,18 +160,18 @@ class Candidates:
 
     @property
     def paused(self) -> bool:
-        """Does this peer claim nothing new?"""
+        """Whether this peer claims no new tasks."""
         return self.draining or self.has_twin
 
     def drains(self, peer: PeerId) -> bool:
-        """Does a peer finish what it runs, and take nothing new?"""
+        """Return whether a peer has stopped claiming new tasks."""
         announcement = self.presence.sighting(peer).announcement
         return self.paused if peer == self.me else announcement is not None and announcement.draining
 
     def alone(self) -> bool:
-        """Is no other member in reach?"""
+        """Return whether no other member is connected."""
         return not self.presence.connected(self.state.members)
 
     def needs_company(self, careful: bool) -> bool:
-        """Must a task stop while no other member is in reach? In a coterie of one it never has to."""
+        """Return whether a task must stop while no other member is connected. Never true with a single member."""
         return (self.settings.when_isolated == "stop" or careful) and len(self.state.members) > 1

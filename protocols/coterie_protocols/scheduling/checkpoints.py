@@ -1,4 +1,6 @@
-"""Keeps the checkpoints that events hold, by which peers forget old runs. The authority of each call judges them."""
+"""Indexes the checkpoints by which peers prune old runs. They are evaluated against the authority passed to each
+call.
+"""
 
 from collections.abc import Iterable
 
@@ -11,7 +13,7 @@ from coterie_protocols.membership.authority import Authority
 
 
 class Checkpoints:
-    """Those that may still be heeded are `known`, by their events, with the whole of their cuts."""
+    """`by_event` maps event CIDs to the checkpoints that are still relevant, each with its fully assembled horizon."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -19,43 +21,50 @@ class Checkpoints:
         self._parts = CutParts()
 
     def take(self, header: Header, op: Checkpoint | CutPart, authority: Authority) -> None:
-        """Takes in a checkpoint, or a part of the cut of one that comes later."""
+        """Record a checkpoint, or a part of the horizon of a later checkpoint."""
         if isinstance(op, CutPart):
             self._parts.take(header, op)
             return
         if self._clock.invites(header.author) or authority.allows(header, "admin"):
             self._clock.hear_of(op, header)
-        if (whole := self._parts.whole(op)) is not None:
-            self.known[header.cid] = header, whole
+        if (assembled := self._parts.whole(op)) is not None:
+            self.known[header.cid] = header, assembled
 
     def forget(self) -> None:
-        """Drops the checkpoints that say no more than the clock's cut, but for those that were heeded."""
-        cut = self._clock.cut
-        known = self.known.items()
-        self.known = {cid: said for cid, said in known if said[1] in cut.heeded or not cut.includes(said[1])}
-        self._parts.forget(cut.covers, (op for _, op in self.known.values()))
+        """Drop the checkpoints that the clock's horizon already covers, except for those that were applied."""
+        horizon = self._clock.cut
+        checkpoints = self.known.items()
+        self.known = {
+            cid: checkpoint
+            for cid, checkpoint in checkpoints
+            if checkpoint[1] in horizon.heeded or not horizon.includes(checkpoint[1])
+        }
+        self._parts.forget(horizon.covers, (op for _, op in self.known.values()))
 
     def is_right(self, header: Header, op: Checkpoint, authority: Authority) -> bool:
-        """Did an admin write a checkpoint, and leave out nothing that lasts?"""
+        """Return whether an admin wrote the checkpoint and its fingerprint of permanent events matches ours."""
         return authority.allows(header, "admin") and op.lasting == self._clock.sum_of_lasting(op.cut)
 
     def heeded(self) -> tuple[Cid, ...]:
-        """The events by which this peer has forgotten: checkpoints after the parts of their cuts.
+        """Return the events of the applied checkpoints, each preceded by the parts of its horizon.
 
-        Others may have said the same.
+        Equal checkpoints by different authors are all included.
         """
         return self._with_parts(cid for cid, (_, op) in self.known.items() if op in self._clock.cut.heeded)
 
-    def vouchers(self, most: int, authority: Authority) -> tuple[Cid, ...]:
-        """The events of the last heeded checkpoints that count: the word of an admin may be void by now."""
-        said = {cid: self.known[cid] for cid in self.heeded() if cid in self.known}
-        right = [cid for cid, (header, op) in said.items() if self.is_right(header, op, authority)]
-        return self._with_parts(right[-most:])
+    def vouchers(self, limit: int, authority: Authority) -> tuple[Cid, ...]:
+        """Return the events of the last `limit` applied checkpoints that are still effective.
+
+        A checkpoint stops being effective if its author turns out not to have been an admin.
+        """
+        applied = {cid: self.known[cid] for cid in self.heeded() if cid in self.known}
+        valid = [cid for cid, (header, op) in applied.items() if self.is_right(header, op, authority)]
+        return self._with_parts(valid[-limit:])
 
     def events(self) -> frozenset[Cid]:
-        """The events that hold known checkpoints and their parts."""
+        """Return the events that contain the known checkpoints and their parts."""
         return frozenset(self._with_parts(self.known))
 
     def _with_parts(self, checkpoints: Iterable[Cid]) -> tuple[Cid, ...]:
-        found = ((*self._parts.events(self.known[cid][1]), cid) for cid in checkpoints)
-        return tuple(dict.fromkeys(cid for cids in found for cid in cids))
+        event_groups = ((*self._parts.events(self.known[cid][1]), cid) for cid in checkpoints)
+        return tuple(dict.fromkeys(cid for cids in event_groups for cid in cids))

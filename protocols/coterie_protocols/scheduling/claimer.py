@@ -1,4 +1,4 @@
-"""Claims open tasks for this peer, as far as it has free slots and the limits by member allow it."""
+"""Claims open tasks for this peer, within its free slots and the per-member limits."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -25,12 +25,12 @@ from coterie_protocols.stimuli import ApprovalDecided
 from coterie_protocols.sync.messages import REACHED_SHOWN_MAX, RUNNING, MemberUsage
 
 JUDGED_S_MAX: Final = 15.0
-"""The time that admins have to say whether the work of one counts whose invitation had ended. It need not run again."""
+"""How long admins have to validate the work of a peer admitted by a revoked invitation before it is executed again."""
 
 
 @dataclass(slots=True)
 class Claimer:
-    """The open tasks, and the claims that this peer makes of them."""
+    """Tracks the open tasks and decides which of them this peer claims."""
 
     candidates: Candidates
     held: HeldClaims
@@ -41,28 +41,30 @@ class Claimer:
     workers: Workers
     stopping: bool = False
     unfit: dict[RunId, str] = field(default_factory=dict[RunId, str])
-    """Runs of which this peer can run nothing, and why."""
+    """The runs that this peer cannot execute, each with the reason."""
     claimed_here: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
-    """The attempts that this peer claimed since its start, of tasks that have not ended."""
+    """The attempts of unfinished tasks that this peer has claimed since it started."""
 
     def open(self, key: TaskKey, run: Run, view: TaskView, now: float) -> None:
-        """Opens the next attempt of a task, after a delay if earlier ones failed."""
-        standing = view.standing
-        supersedes = standing.claim.cid if standing.claim else None
-        known = self.open_tasks.get(key)
-        known_result = self.results.of(key) is not None
-        delay = 0.0 if known_result else self.candidates.settings.retry_delay(standing.attempt, standing.failures)
+        """Open the next attempt of a task, with a backoff if earlier attempts failed."""
+        task_state = view.standing
+        supersedes = task_state.claim.cid if task_state.claim else None
+        existing = self.open_tasks.get(key)
+        has_result = self.results.of(key) is not None
+        delay = 0.0 if has_result else self.candidates.settings.retry_delay(task_state.attempt, task_state.failures)
         if not self.candidates.state.authority.latecomers.isdisjoint(claim.author for claim in run.claims(key[1])):
             delay = max(delay, JUDGED_S_MAX)
-        is_new = known is None or (known.attempt, known.supersedes) != (standing.attempt, supersedes)
-        if is_new or (known is not None and known.opens_at > now + delay):
-            self.open_at(now + delay, key, run, standing.attempt, supersedes)
+        is_new = existing is None or (existing.attempt, existing.supersedes) != (task_state.attempt, supersedes)
+        if is_new or (existing is not None and existing.opens_at > now + delay):
+            self.open_at(now + delay, key, run, task_state.attempt, supersedes)
 
     def open_at(self, opens_at: float, key: TaskKey, run: Run, attempt: int, supersedes: Cid | None) -> None:
-        """Opens an attempt from a time on."""
+        """Open an attempt that may be claimed from `opens_at` on."""
         if run.submission is None or self._lacks_run_before(run.submission.op):
             return
-        over = run.view(key[1], self.candidates.state.authority).status is not None or self.results.of(key) is not None
+        is_finished = (
+            run.view(key[1], self.candidates.state.authority).status is not None or self.results.of(key) is not None
+        )
         open_task = OpenTask(
             key=key,
             member=self.candidates.account(run),
@@ -72,48 +74,50 @@ class Claimer:
             priority=run.submission.op.priority,
             lamport=run.submission.header.lamport,
             combined=run.combined(key[1], attempt),
-            # Any peer can record a result that is known.
-            labels=frozenset() if over else frozenset(label.lower() for label in run.specs[key[1]].labels),
+            # Any peer can record a predetermined result.
+            labels=frozenset() if is_finished else frozenset(label.lower() for label in run.specs[key[1]].labels),
             careful=run.submission.op.care != "normal",
-            facts=None if over else self.candidates.facts_of(run, run.specs[key[1]]),
-            tags=None if over else tags_of(run.submission.op),
+            facts=None if is_finished else self.candidates.facts_of(run, run.specs[key[1]]),
+            tags=None if is_finished else tags_of(run.submission.op),
         )
         if open_task.tags is not None:
-            open_task.counts = False  # it waits for a worker, not for this machine
+            open_task.counts = False  # queued for a worker, so exempt from this machine's queue limit
             self.workers.add(open_task)
             return
         open_task.counts = run.id not in self.unfit and self.candidates.serves(open_task)
         self.open_tasks.add(open_task)
 
     def _lacks_run_before(self, op: Submit) -> bool:
-        """Does a run repeat one that is still on its way to a newcomer? Nobody can tell then which results it keeps."""
+        """Return whether this is a rerun whose original run has not arrived yet, so that its reused results are
+        unknown.
+        """
         state = self.candidates.state
         return state.is_excerpt and op.rerun is not None and state.run(op.rerun.run) is None
 
     def priority_now(self, key: TaskKey, now: float) -> float | None:
-        """The priority of an open task, raised by its waiting; None if it is not open."""
+        """Return the priority of an open task after aging, or None if the task is not open."""
         open_task = self.open_tasks.get(key) or self.workers.get(key)
         return None if open_task is None else aged_priority(open_task.priority, now - open_task.opens_at)
 
     def close(self, key: TaskKey) -> None:
-        """Removes a task, which may no longer be claimed."""
+        """Remove a task that may no longer be claimed."""
         self.open_tasks.remove(key)
         self.workers.remove(key)
 
     def forget(self, key: TaskKey, run: Run) -> None:
-        """Drops what was noted about a task that has ended, and with the last task what was noted about its run."""
+        """Drop the local state of a finished task and, once the run is over, that of its run."""
         self.claimed_here.pop(key, None)
         if run.id in self.unfit and run.is_over(self.candidates.state.authority):
             del self.unfit[run.id]
 
     def bar(self, run: RunId, reason: str) -> None:
-        """Leaves the tasks of a run to other peers."""
+        """Leave all tasks of a run to other peers."""
         self.unfit[run] = reason
         for open_task in [open_task for open_task in self.open_tasks if open_task.key[0] == run]:
-            self.open_tasks.add(replace(open_task, counts=False))  # so that it waits again, now without end
+            self.open_tasks.add(replace(open_task, counts=False))  # back to the waiting state, now indefinitely
 
     def claim_due(self, now: float) -> list[Claim]:
-        """Claims the tasks whose turn has come, while slots are free and workers wait."""
+        """Claim the tasks that are due, as long as there are free slots or idle workers."""
         return [*self._claim_jobs(now), *self._claim_for_workers(now)]
 
     def _claim_jobs(self, now: float) -> list[Claim]:
@@ -122,13 +126,13 @@ class Claimer:
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
-        waits, running = self._waits(self.open_tasks), self.running()
-        alone = self.candidates.alone()
+        delays, running = self._waits(self.open_tasks), self.running()
+        is_isolated = self.candidates.alone()
         while len(claims) < free:
-            open_task = self.open_tasks.pop_due(now, waits, running)
+            open_task = self.open_tasks.pop_due(now, delays, running)
             if open_task is None:
                 break
-            if alone and self.candidates.needs_company(open_task.careful):
+            if is_isolated and self.candidates.needs_company(open_task.careful):
                 self.open_tasks.add(open_task)
             else:
                 claims.append(self._claim(open_task))
@@ -136,38 +140,38 @@ class Claimer:
         return claims
 
     def _claim_for_workers(self, now: float) -> Iterator[Claim]:
-        self.workers.chosen.clear()  # those of earlier claims are in `held` by now, unless the claims were lost
+        self.workers.chosen.clear()  # earlier claims are in `held` by now, unless they were lost
         self.workers.here.remember({held.worker for held in self.held.values()}, now)
         free = self.free_workers()
         if not free or not len(self.workers):
             return
         self.workers.rank_among(self.candidates.rivals)
-        waits, running = self._waits(*self.workers.fitting(free.values())), self.running(for_workers=True)
-        alone = self.candidates.alone()
+        delays, running = self._waits(*self.workers.fitting(free.values())), self.running(for_workers=True)
+        is_isolated = self.candidates.alone()
         for worker in free:
-            open_task = self.workers.pop_due(worker, now, waits, running)
+            open_task = self.workers.pop_due(worker, now, delays, running)
             if open_task is None:
                 continue
-            if alone and self.candidates.needs_company(open_task.careful):
+            if is_isolated and self.candidates.needs_company(open_task.careful):
                 self.workers.add(open_task)
             else:
                 running[open_task.member] += 1
                 yield self._claim(open_task)
 
     def free_workers(self) -> Mapping[int, Tags]:
-        """The workers that wait here, save those for which there is a task already."""
+        """Return the waiting local workers that have not been assigned a task."""
         if not self.workers.here.waiting or self.candidates.paused or not self._may_claim():
             return {}
-        taken = {held.worker for held in self.held.values()}
-        return {worker: tags for worker, tags in self.workers.here.waiting.items() if worker not in taken}
+        assigned = {held.worker for held in self.held.values()}
+        return {worker: tags for worker, tags in self.workers.here.waiting.items() if worker not in assigned}
 
     def offered_workers(self) -> Offered:
-        """The tags of the workers here as others hear them: of those that wait, and of those that do not."""
+        """Return the tags of the idle and the busy local workers, for an announcement."""
         free = set(self.free_workers().values())
         return shown(free, self.workers.here.kinds.keys() - free)
 
     def claim_at_once(self, key: TaskKey) -> Claim | None:
-        """Claims a task that no machine offers to run, even where all slots are taken."""
+        """Claim a task regardless of its labels and of free slots."""
         open_task = self.open_tasks.get(key)
         if open_task is None or not self._may_claim():
             return None
@@ -175,13 +179,13 @@ class Claimer:
         return self._claim(open_task)
 
     def approve(self, request: ApprovalDecided) -> Claim:
-        """Claims a task that waits for an approval, as the user decided. Raises UserError."""
+        """Claim a gate to record the user's decision. Raise UserError if that is not possible."""
         me, state = self.candidates.me, self.candidates.state
         check_decision(state.run(request.run), request.task, me, state.authority)
         claim = self.claim_at_once((request.run, request.task))
         if claim is None:
-            hint = f"see why, and try again in a moment: coterie workflow status {request.run}"
-            raise TryLater(f"{request.task} does not wait for an approval now", hint)
+            hint = f"check the run's status and try again in a moment: coterie workflow status {request.run}"
+            raise TryLater(f"{request.task} is not currently waiting for approval", hint)
         if not request.reject:
             self.held.approvals[request.run, request.task, claim.attempt] = decision(request)
         return claim
@@ -193,25 +197,27 @@ class Claimer:
         id, task = open_task.key
         self.claimed_here.setdefault(open_task.key, set()).add(open_task.attempt)
         run = self.candidates.state.run(id)
-        assert run is not None, "an open task is of a known run"
+        assert run is not None, "an open task belongs to a known run"
         consumed = run.consumed(run.specs[task], self.candidates.state.authority)
         return Claim(id, task, open_task.attempt, open_task.supersedes, consumed)
 
     def _waits(self, *queues: OpenTasks) -> Mapping[TaskKey, float | None]:
-        """The seconds that this peer leaves each waiting task to nearer ones; None where it must not run here."""
-        free, alone = self.free_slots(), self.candidates.alone()
-        waits: dict[TaskKey, float | None] = {}
-        for open_task in (each for queue in queues for each in queue.waiting):
-            barred = open_task.key[0] in self.unfit or (alone and self.candidates.needs_company(open_task.careful))
-            waits[open_task.key] = None if barred else self.candidates.wait(open_task, free)
-        return waits
+        """Return the claim delay in seconds for each waiting task, or None for tasks that must not run here."""
+        free, is_isolated = self.free_slots(), self.candidates.alone()
+        delays: dict[TaskKey, float | None] = {}
+        for open_task in (task for queue in queues for task in queue.waiting):
+            is_blocked = open_task.key[0] in self.unfit or (
+                is_isolated and self.candidates.needs_company(open_task.careful)
+            )
+            delays[open_task.key] = None if is_blocked else self.candidates.wait(open_task, free)
+        return delays
 
     def free_here(self) -> int:
-        """The jobs that this peer would take on now."""
+        """Return the number of additional jobs that this peer would accept now."""
         return max(0, self.candidates.slots_of(self.candidates.me) - self.held.jobs())
 
     def free_slots(self) -> dict[PeerId, int]:
-        """The declared slots of each member less the open claims that the clock shows."""
+        """Return each member's declared slots minus its active claims."""
         free = {peer: self.candidates.slots_of(peer) for peer in self.candidates.state.members}
         free[self.candidates.me] = self.free_here()
         for lease in self.leases.live():
@@ -224,29 +230,31 @@ class Claimer:
         return run is not None and is_for_workers(run)
 
     def running(self, *, for_workers: bool = False) -> Counter[PeerId]:
-        """The number of jobs of each member that this peer holds, or of tasks `for_workers`."""
-        held = (each for each in self.held.values() if (each.worker is not None) == for_workers)
-        runs = (self.candidates.state.run(each.key[0]) for each in held)
+        """Count the jobs that this peer holds for each member or, with `for_workers`, the worker tasks."""
+        held = (claim for claim in self.held.values() if (claim.worker is not None) == for_workers)
+        runs = (self.candidates.state.run(claim.key[0]) for claim in held)
         return Counter(self.candidates.account(run) for run in runs if run is not None)
 
     def reached(self) -> tuple[MemberUsage, ...]:
-        """The limits that members have reached here, as many as an announcement has room for."""
-        most = self.member_limits.running_max
+        """Return the limits that members have reached on this machine, truncated to fit into an announcement."""
+        running_max = self.member_limits.running_max
         running = [
-            MemberUsage(member, RUNNING, count, most)
+            MemberUsage(member, RUNNING, count, running_max)
             for member, count in self.running().items()
-            if most is not None and count >= most and member != self.candidates.me
+            if running_max is not None and count >= running_max and member != self.candidates.me
         ]
         return (*self.member_limits.full.values(), *running, *self.open_tasks.reached())[:REACHED_SHOWN_MAX]
 
     def limits_at(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
-        """The limits of these that a member has reached on a machine, this one or another."""
+        """Return the limits, out of `limits`, that `member` has reached on the machine `peer`, which may be this
+        one.
+        """
         if peer != self.candidates.me:
             return self.candidates.limits_at(peer, member, *limits)
-        return tuple(each for each in self.reached() if each.member == member and each.limit in limits)
+        return tuple(usage for usage in self.reached() if usage.member == member and usage.limit in limits)
 
     def next_due(self) -> float:
-        """The time at which the next task may be claimed; infinity if there is none."""
+        """Return the time at which the next task may be claimed, or infinity if there is none."""
         due = float("inf")
         if (
             self.held.jobs() < self.candidates.slots_of(self.candidates.me)
@@ -255,5 +263,5 @@ class Claimer:
         ):
             due = self.open_tasks.next_due(self._waits(self.open_tasks), self.running())
         queues = self.workers.fitting(self.free_workers().values())
-        waits, running = (self._waits(*queues), self.running(for_workers=True)) if queues else ({}, Counter())
-        return min((due, *(queue.next_due(waits, running) for queue in queues)))
+        delays, running = (self._waits(*queues), self.running(for_workers=True)) if queues else ({}, Counter())
+        return min((due, *(queue.next_due(delays, running) for queue in queues)))

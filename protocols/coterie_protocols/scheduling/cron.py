@@ -1,8 +1,11 @@
-"""Computes the times of schedules: GitHub's cron rules, and the moments that they name in a time zone.
+"""Computes the times of cron schedules in a time zone, following GitHub's rules.
 
-Five fields; names JAN-DEC and SUN-SAT; days of the week 0-6; ranges ascend; nothing like `@daily`, `L`, `#` or `?`.
-Where the clocks are put forward, what falls into the hour that is left out is due when that hour would begin to be
-over; what falls into a repeated hour is due once. Schedules without a fixed hour (`*/5 * * * *`) just go on.
+An expression has five fields. The names JAN-DEC and SUN-SAT are allowed, weekdays are 0-6, and ranges must ascend.
+`@daily`, `L`, `#` and `?` are not supported.
+
+When daylight saving time starts, a time in the skipped hour is due at the transition. When it ends, a time in the
+repeated hour is due once. Schedules without a fixed hour (`*/5 * * * *`) are unaffected.
+
 Sources: actions/languageservices, cron.ts; docs.github.com, "Workflow syntax", on.schedule.
 """
 
@@ -18,7 +21,7 @@ from cronsim import CronSim, CronSimError
 
 UTC_ZONE: Final = "UTC"
 GITHUB_MINUTES_MIN: Final = 5
-"""GitHub starts no schedule more often; Coterie does."""
+"""GitHub's minimum interval between scheduled runs. Coterie does not enforce it."""
 FORMAT_PROBLEM: Final = "Invalid cron expression. Expected format: '* * * * *' (minute hour day month weekday)"
 ZONE_PROBLEM: Final = "Invalid time zone '{}'. Expected an IANA name such as 'Europe/London'"
 
@@ -31,25 +34,25 @@ _FIELDS: Final[tuple[tuple[int, int, tuple[str, ...]], ...]] = (
     (1, 12, _MONTH_NAMES),
     (0, 6, _DAY_NAMES),
 )
-"""The least and the greatest value of each field, and the names of its values."""
+"""The minimum, the maximum and the value names of each field."""
 _DIGITS_MAX: Final = 9
 _SHIFT: Final = timedelta(hours=3)
-"""More than any place puts its clocks back."""
+"""More than the largest backward transition of any time zone."""
 
 
 def schedule_problem(cron: str, zone: str = UTC_ZONE) -> str | None:
-    """Explains the fault of an entry of `on.schedule`, in GitHub's words for the expression; None if there is none."""
+    """Return the error in an `on.schedule` entry, or None. An invalid expression gets GitHub's message."""
     if not _is_valid(cron):
         return FORMAT_PROBLEM
     try:
         _zone(zone)
-    except (ValueError, OSError, LookupError):  # what zoneinfo raises for names that are none, or are folders
+    except (ValueError, OSError, LookupError):  # raised by zoneinfo for unknown names and for directories
         return ZONE_PROBLEM.format(zone)
     return None
 
 
 def is_too_frequent(cron: str) -> bool:
-    """Does the expression ask for more than GitHub does: less than five minutes between two runs of an hour?"""
+    """Return whether two runs within an hour would be less than five minutes apart, which GitHub does not allow."""
     if not _is_valid(cron):
         return False
     minutes = sorted(CronSim(f"{cron.split(' ')[0]} * * * *", datetime(2000, 1, 1, tzinfo=UTC)).minutes)
@@ -58,54 +61,54 @@ def is_too_frequent(cron: str) -> bool:
 
 
 def next_time(cron: str, zone: str, after_ms: int) -> int | None:
-    """The first moment after `after_ms` (both Unix milliseconds) at which a valid schedule is due; None if never."""
-    return next((at for at in _moments(cron, zone, after_ms, reverse=False) if at > after_ms), None)
+    """Return the first time after `after_ms` at which a valid schedule is due, or None. Times are Unix milliseconds."""
+    return next((time_ms for time_ms in _moments(cron, zone, after_ms, reverse=False) if time_ms > after_ms), None)
 
 
 def last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_max: int) -> tuple[int, ...]:
-    """The newest `times_max` moments in (`after_ms`, `until_ms`] at which a valid schedule was due, in their order."""
-    found: dict[int, None] = {}
-    for at in takewhile(lambda at: at > after_ms, _moments(cron, zone, until_ms, reverse=True)):
-        if at <= until_ms:
-            found[at] = None
-            if len(found) == times_max:
+    """Return the latest `times_max` times in (`after_ms`, `until_ms`] at which a valid schedule was due, ascending."""
+    times: dict[int, None] = {}
+    for time_ms in takewhile(lambda time_ms: time_ms > after_ms, _moments(cron, zone, until_ms, reverse=True)):
+        if time_ms <= until_ms:
+            times[time_ms] = None
+            if len(times) == times_max:
                 break
-    return tuple(sorted(found))
+    return tuple(sorted(times))
 
 
 def _moments(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[int]:
-    """The moments from about `from_ms` on, or back: a few on the wrong side may come first."""
-    expression, place = _plain(cron), _zone(zone)
+    """Yield the scheduled times forward or backward from `from_ms`. The first few may be on the wrong side of it."""
+    expression, tz = _plain(cron), _zone(zone)
     if not _ever(expression):
         return
-    start = datetime.fromtimestamp(from_ms / 1000, place)
+    start = datetime.fromtimestamp(from_ms / 1000, tz)
     if expression.split(" ")[1].startswith("*"):
-        walk = CronSim(expression, start + timedelta(seconds=reverse), reverse=reverse)
-        yield from (int(each.timestamp()) * 1000 for each in walk)
+        matches = CronSim(expression, start + timedelta(seconds=reverse), reverse=reverse)
+        yield from (int(match.timestamp()) * 1000 for match in matches)
         return
-    # A fixed hour is meant by the clock on the wall. That clock is read without its zone, so that each reading comes
-    # once, and only then asked when it shows it.
-    wall = start.replace(tzinfo=None) + (_SHIFT if reverse else -_SHIFT)
-    yield from (_moment_of(reading, place) for reading in CronSim(expression, wall, reverse=reverse))
+    # A fixed hour refers to local time. Iterate over naive local times, so that each occurs exactly once, and only then
+    # convert them to UTC.
+    local_start = start.replace(tzinfo=None) + (_SHIFT if reverse else -_SHIFT)
+    yield from (_moment_of(local_time, tz) for local_time in CronSim(expression, local_start, reverse=reverse))
 
 
-def _moment_of(reading: datetime, place: ZoneInfo) -> int:
-    """The moment at which clocks first show a time; for one that is left out, when the clocks are put forward."""
-    moment = reading.replace(tzinfo=place).astimezone(UTC)
-    shown = moment.astimezone(place).replace(tzinfo=None)
-    if shown != reading:  # left out: `moment` lies as far behind the jump as the reading lies in the gap
-        before = reading.replace(tzinfo=place, fold=0).utcoffset() or timedelta()
-        after = reading.replace(tzinfo=place, fold=1).utcoffset() or timedelta()
-        moment = _jump(moment - abs(after - before), moment, place)
+def _moment_of(local_time: datetime, tz: ZoneInfo) -> int:
+    """Return the first occurrence of a local time in Unix milliseconds, or the transition if that time is skipped."""
+    moment = local_time.replace(tzinfo=tz).astimezone(UTC)
+    round_trip = moment.astimezone(tz).replace(tzinfo=None)
+    if round_trip != local_time:  # skipped: `moment` is as far past the transition as the time is into the gap
+        before = local_time.replace(tzinfo=tz, fold=0).utcoffset() or timedelta()
+        after = local_time.replace(tzinfo=tz, fold=1).utcoffset() or timedelta()
+        moment = _jump(moment - abs(after - before), moment, tz)
     return int(moment.timestamp()) * 1000
 
 
-def _jump(before: datetime, after: datetime, place: ZoneInfo) -> datetime:
-    """The first second with the offset of `after`, searched by halves (both UTC)."""
-    offset = after.astimezone(place).utcoffset()
+def _jump(before: datetime, after: datetime, tz: ZoneInfo) -> datetime:
+    """Find the first second that has the UTC offset of `after`, by binary search. Both arguments are in UTC."""
+    offset = after.astimezone(tz).utcoffset()
     while after - before > timedelta(seconds=1):
         middle = before + timedelta(seconds=(after - before) // timedelta(seconds=1) // 2)
-        if middle.astimezone(place).utcoffset() == offset:
+        if middle.astimezone(tz).utcoffset() == offset:
             after = middle
         else:
             before = middle
@@ -114,7 +117,7 @@ def _jump(before: datetime, after: datetime, place: ZoneInfo) -> datetime:
 
 @lru_cache(maxsize=1024)
 def _ever(expression: str) -> bool:
-    """False for the 30th of February and its like."""
+    """Return False for an expression that never matches, such as February 30."""
     try:
         return next(CronSim(expression, datetime(2000, 1, 1, tzinfo=UTC)), None) is not None
     except CronSimError:
@@ -123,9 +126,9 @@ def _ever(expression: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _plain(cron: str) -> str:
-    """The expression for cronsim, which takes days 0-7 and so would count `1/3` on to a second Sunday."""
-    *others, days = re.split(" +", cron)
-    return " ".join([*others, re.sub(r"(?<![-\w])(\w+)/", r"\1-6/", days)])
+    """Rewrite an expression for cronsim, whose weekdays are 0-7, so that `1/3` does not wrap around to Sunday."""
+    *fields, days = re.split(" +", cron)
+    return " ".join([*fields, re.sub(r"(?<![-\w])(\w+)/", r"\1-6/", days)])
 
 
 @lru_cache(maxsize=64)
@@ -141,17 +144,19 @@ def _is_valid(cron: str) -> bool:
     )
 
 
-def _fits(item: str, least: int, most: int, names: tuple[str, ...]) -> bool:
-    """Is it `*`, a value or a range, and after a `/` a step?"""
+def _fits(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:
+    """Return whether the item is `*`, a value or a range, optionally followed by `/` and a step."""
     first, slash, step = item.partition("/")
-    if slash and (_number(step) or 0) not in range(max(least, 1), most + 1):
+    if slash and (_number(step) or 0) not in range(max(minimum, 1), maximum + 1):
         return False
     if first == "*":
         return True
     start, dash, end = first.partition("-")
-    values = [names.index(each.upper()) + least if each.upper() in names else _number(each) for each in (start, end)]
+    values = [
+        names.index(bound.upper()) + minimum if bound.upper() in names else _number(bound) for bound in (start, end)
+    ]
     low, high = values[0], values[1] if dash else values[0]
-    return low is not None and high is not None and least <= low <= high <= most
+    return low is not None and high is not None and minimum <= low <= high <= maximum
 
 
 def _number(text: str) -> int | None:

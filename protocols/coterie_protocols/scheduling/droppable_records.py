@@ -1,6 +1,6 @@
-"""Drops records of a run from memory, and reads them again. `loaded_runs.py` decides when they go.
+"""Evicts the records of a run from memory and reloads them on demand. `loaded_runs.py` decides when to evict.
 
-Nobody has to know of it: whoever looks at a record finds all of them read again.
+This is transparent to callers: accessing any record reloads all records of the run.
 """
 
 from abc import ABC, abstractmethod
@@ -15,13 +15,13 @@ DIGEST_BYTES: Final = 32
 
 
 class DroppableRecords(ABC):
-    """The attributes that `_begin` sets can be dropped, and are read again from the events behind them."""
+    """Base class whose attributes set by `_init_records` can be evicted and rebuilt from their events."""
 
-    def __init__(self, read: Callable[[Any], None]) -> None:
-        """`read` has all events about the run taken again, once somebody asks for what was dropped."""
+    def __init__(self, reload: Callable[[Any], None]) -> None:
+        """`reload` must apply all events of the run again. It is called on the first access to an evicted attribute."""
         self.is_loaded = True
-        """Are the records in memory?"""
-        self._read = read
+        """Whether the records are in memory."""
+        self._read = reload
         self._stored = b""
         self._digest: bytes | None = None
         self._outcome: Outcome | None = None
@@ -29,13 +29,13 @@ class DroppableRecords(ABC):
 
     @abstractmethod
     def _begin(self) -> None:
-        """Begins without any records."""
+        """Initialize the records as empty."""
 
     @abstractmethod
     def _events(self) -> list[Cid]:
-        """Lists the events behind the records, parents first."""
+        """Return the events that the records were built from, parents first."""
 
-    if not TYPE_CHECKING:  # a type checker knows the attributes, and would take any name for one of them
+    if not TYPE_CHECKING:  # with `__getattr__`, a type checker would accept any attribute name
 
         def __getattr__(self, name: str) -> Any:
             if name not in self._names_of_records():
@@ -44,13 +44,13 @@ class DroppableRecords(ABC):
             return getattr(self, name)
 
     def load(self) -> None:
-        """Reads the records if they are not in memory."""
+        """Reload the records if they are not in memory."""
         if not self.is_loaded:
-            known = self._digest, self._outcome
+            cached = self._digest, self._outcome
             self._begin()
             self.is_loaded = True
             self._read(self)
-            self._digest, self._outcome = known
+            self._digest, self._outcome = cached
 
     def _drop_records(self) -> None:
         self._stored = b"".join(map(event_digest, self._events()))
@@ -61,11 +61,14 @@ class DroppableRecords(ABC):
     @classmethod
     @cache
     def _names_of_records(cls) -> frozenset[str]:
-        """The attributes that a run lacks while its records are not in memory: those that `_begin` sets."""
+        """Return the names of the attributes that `_init_records` sets, which are absent after eviction."""
         blank = cls.__new__(cls)
         blank._begin()
         return frozenset(vars(blank))
 
     def stored_events(self) -> list[Cid]:
-        """The events about a run whose records were dropped, parents first."""
-        return [event_cid(self._stored[at : at + DIGEST_BYTES]) for at in range(0, len(self._stored), DIGEST_BYTES)]
+        """Return the events of a run whose records were evicted, parents first."""
+        return [
+            event_cid(self._stored[offset : offset + DIGEST_BYTES])
+            for offset in range(0, len(self._stored), DIGEST_BYTES)
+        ]

@@ -1,4 +1,4 @@
-"""Watches the concurrency groups for one peer: finds runs that may go on, and cancels those that must give way."""
+"""Watches the concurrency groups to find the runs that may proceed, and to cancel preempted runs and tasks."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ from coterie_protocols.scheduling.state import State
 
 @dataclass(slots=True)
 class GroupWatcher:
-    """The holder of each group, as `me` last saw it."""
+    """The last observed holder of each concurrency group."""
 
     me: PeerId
     state: State
@@ -21,7 +21,7 @@ class GroupWatcher:
     _holders: dict[str, tuple[RunId, str] | None] = field(default_factory=dict[str, tuple[RunId, str] | None])
 
     def moved(self, names: Iterable[str]) -> list[Run]:
-        """The runs of those groups whose holder has changed."""
+        """Return the runs in the named groups whose holder has changed since the last call."""
         runs: dict[RunId, Run] = {}
         for name in names:
             holder = self.state.groups.holder(name, self.state.authority)
@@ -35,17 +35,18 @@ class GroupWatcher:
         return list(runs.values())
 
     def give_way(self, names: Iterable[str]) -> list[Cancel]:
-        """The cancels of runs and tasks that give way to newer ones, as far as this peer is to write them."""
-        overruled = [each for name in names for each in self.state.groups.overruled(name, self.state.authority)]
-        return [each.cancel for each in overruled if self._speaker(each) == self.me]
+        """Return the cancels of preempted runs and tasks that this peer is responsible for writing."""
+        preemptions = [
+            preemption for name in names for preemption in self.state.groups.overruled(name, self.state.authority)
+        ]
+        return [preemption.cancel for preemption in preemptions if self._speaker(preemption) == self.me]
 
-    def _speaker(self, overruled: Overruled) -> PeerId:
-        """The peer that writes the cancel: the newer run's submitter, or in its absence the member with the least
-        id."""
-        submission, authority = overruled.by.run.submission, self.state.authority
+    def _speaker(self, preemption: Overruled) -> PeerId:
+        """Choose who writes the cancel: the newer run's submitter or, if offline, the member with the least peer id."""
+        submission, authority = preemption.by.run.submission, self.state.authority
         assert submission is not None, "only submitted runs have a group"
         submitter = submission.header.author
         if submitter == self.me or self.presence.alive(submitter):
             return submitter
-        here = [peer for peer in authority.members if peer == self.me or self.presence.alive(peer)]
-        return min((peer for peer in here if may_cancel(peer, overruled.cancel.task, authority)), default=submitter)
+        online = [peer for peer in authority.members if peer == self.me or self.presence.alive(peer)]
+        return min((peer for peer in online if may_cancel(peer, preemption.cancel.task, authority)), default=submitter)

@@ -1,4 +1,4 @@
-"""Finds out when another member first knew of a run: what somebody submitted while it was cut off is new to others."""
+"""Tracks when another member first saw each run. A run submitted during a partition is new to the others afterward."""
 
 from collections.abc import Set as AbstractSet
 
@@ -10,23 +10,24 @@ from coterie_protocols.scheduling.run import Run
 
 
 class Hearsay:
-    """The runs that no other member has heard of yet, by their submitters."""
+    """The runs that no other member has seen yet, by submitter."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._unheard: dict[PeerId, list[tuple[int, Run]]] = {}
 
     def submitted(self, header: Header, run: Run) -> None:
-        """Takes in a run that an event submits."""
         self._unheard.setdefault(header.author, []).append((header.seq, run))
 
-    def forget(self, gone: AbstractSet[RunId]) -> None:
-        """Drops runs."""
+    def forget(self, run_ids: AbstractSet[RunId]) -> None:
         for author, runs in list(self._unheard.items()):
-            self._unheard[author] = [each for each in runs if each[1].id not in gone]
+            self._unheard[author] = [item for item in runs if item[1].id not in run_ids]
 
     def take(self, header: Header) -> None:
-        """Looks at what the author of an event knew. The first to know of a run names an event of its submitter."""
+        """Mark the runs that the event's author has seen.
+
+        The first member to see a run writes an event whose parents include an event of the submitter.
+        """
         if self._unheard.keys() <= {header.author}:
             return
         for cid in header.parents:
@@ -36,5 +37,5 @@ class Hearsay:
             for seq, run in (runs := self._unheard.pop(parent.author)):
                 if seq <= parent.seq:
                     run.heard_ms = header.time_ms
-            if later := [each for each in runs if each[0] > parent.seq]:
+            if later := [item for item in runs if item[0] > parent.seq]:
                 self._unheard[parent.author] = later

@@ -1,4 +1,4 @@
-"""Holds this peer's own claims: starts their tasks once the claims have settled, stops them, and records their ends."""
+"""Manages this peer's own claims: starts their tasks after the settling delay, stops them, and records the results."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -19,7 +19,7 @@ from coterie_protocols.stimuli import TaskEnded, TaskResult
 
 @dataclass(slots=True)
 class HeldClaim:
-    """`start_at` is None once the task was started, `stop` says why it is to end before its time."""
+    """A claim of this peer. `start_at` is None once the task has started. `stop` is set if the task must end early."""
 
     key: TaskKey
     claim: ClaimRecord
@@ -28,15 +28,14 @@ class HeldClaim:
     stop: Stop | None = None
     reason: str = ""
     worker: int | None = None
-    """The worker that the task is for; None for jobs, which take up slots."""
+    """The worker that the task is assigned to. None for a job, which occupies a slot instead."""
 
     def release(self) -> Release:
-        """Gives the claim up."""
         return Release(self.key[0], self.key[1], self.claim.op.attempt, self.claim.cid, self.reason)
 
 
 class HeldClaims(Mapping[Cid, HeldClaim]):
-    """The claims that this peer holds, by their events. Times are monotonic seconds."""
+    """The claims that this peer holds, by event CID. Times are monotonic seconds."""
 
     def __init__(self, candidates: Candidates, results: KnownResults) -> None:
         self._candidates = candidates
@@ -45,7 +44,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         self._results = results
         self._held: dict[Cid, HeldClaim] = {}
         self.approvals: dict[tuple[str, str, int], str] = {}
-        """The user's words for each attempt that was approved here."""
+        """The formatted decision for each attempt that was approved on this machine."""
 
     def __getitem__(self, claim: Cid) -> HeldClaim:
         return self._held[claim]
@@ -57,37 +56,39 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         return len(self._held)
 
     def jobs(self) -> int:
-        """The number of slots that are taken."""
+        """Return the number of occupied slots."""
         return sum(held.worker is None for held in self._held.values())
 
     def hold(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, worker: int | None = None) -> None:
-        """Takes up a claim of this peer. Its task starts once claims of other members had time to arrive."""
+        """Start holding a claim. Its task starts once competing claims have had time to arrive."""
         settings, state = self._settings, self._state
-        careful = run.submission is not None and run.submission.op.care != "normal"
+        is_careful = run.submission is not None and run.submission.op.care != "normal"
         stable = now - self._candidates.presence.changed_at >= settings.stable_after_s
-        rivals = any(state.authority.may(peer, "work") for peer in state.members if peer != self._candidates.me)
-        settled = stable or not rivals
-        wait = settings.careful_settle_s if careful else 0.0 if settled else settings.settle_s
-        if rivals and self._takes_group(run, key[1], claim):
-            wait = max(wait, settings.group_settle_s)
-        self._held[claim.cid] = HeldClaim(key, claim, now + wait, now + settings.lease_s, worker=worker)
+        has_competitors = any(
+            state.authority.may(peer, "work") for peer in state.members if peer != self._candidates.me
+        )
+        settled = stable or not has_competitors
+        delay = settings.careful_settle_s if is_careful else 0.0 if settled else settings.settle_s
+        if has_competitors and self._takes_group(run, key[1], claim):
+            delay = max(delay, settings.group_settle_s)
+        self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, worker=worker)
 
     def _takes_group(self, run: Run, task: str, claim: ClaimRecord) -> bool:
-        """Does a concurrency group begin to go on with this claim?"""
+        """Return whether this claim acquires a concurrency group."""
         if run.submission is None or not run.groups:
             return False
-        first = run.began(self._state.authority) == (claim.header.lamport, claim.cid)
-        return run.specs[task].group is not None or (run.submission.op.group is not None and first)
+        is_first_claim = run.began(self._state.authority) == (claim.header.lamport, claim.cid)
+        return run.specs[task].group is not None or (run.submission.op.group is not None and is_first_claim)
 
     def stop(self, cid: Cid, stop: Stop, reason: str, effects: list[Effect]) -> None:
-        """Ends a claim; stops its task if it was started."""
+        """Mark a claim as stopped, and stop its task if it has started."""
         held = self._held[cid]
         held.stop, held.reason = stop, reason
         if held.start_at is None:
             effects.append(StopTask(held.key[0], held.key[1], cid, reason, stop))
 
     def start_settled(self, now: float, effects: list[Effect]) -> list[Op]:
-        """Starts the tasks whose claims have settled; records those whose results are known without running them."""
+        """Start the tasks whose claims have settled. Record predetermined results instead of executing their tasks."""
         ops: list[Op] = []
         for cid, held in list(self._held.items()):
             if held.start_at is not None and held.start_at <= now and held.stop is None:
@@ -97,7 +98,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                     ops += record(held.claim, result)
                 elif held.worker is None and self._is_for_worker(held):
                     del self._held[cid]
-                    held.reason = "no worker waits here any more"
+                    held.reason = "no worker is waiting on this machine anymore"
                     ops.append(held.release())
                 else:
                     held.start_at = None
@@ -113,8 +114,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def _start(self, cid: Cid, held: HeldClaim) -> StartTask:
         id, task = held.key
         run, authority = self._state.run(id), self._state.authority
-        assert run is not None, "a held claim is of a known run"
-        assert run.submission is not None, "a known run was submitted"
+        assert run is not None, "a held claim belongs to a known run"
+        assert run.submission is not None, "a known run has a submission"
         op, spec = run.submission.op, run.specs[task]
         approval = approval_of(run, task, authority)
         return StartTask(
@@ -141,25 +142,27 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         )
 
     def release_unstarted(self) -> list[Op]:
-        """Drops stopped claims whose tasks never started, and releases them unless another member's claim won."""
-        over = [(cid, held) for cid, held in self._held.items() if held.start_at is not None and held.stop is not None]
+        """Drop the stopped claims whose tasks never started, and release them unless a competing claim won."""
+        stopped = [
+            (cid, held) for cid, held in self._held.items() if held.start_at is not None and held.stop is not None
+        ]
         ops: list[Op] = []
-        for cid, held in over:
+        for cid, held in stopped:
             del self._held[cid]
             if held.stop != "lost":
                 ops.append(held.release())
         return ops
 
-    def renew(self, signed_at: float) -> None:
-        """Renews all leases from `signed_at` on: a member was in reach after our sign of life at that time."""
+    def renew(self, announced_at: float) -> None:
+        """Renew all leases from `announced_at`, the time of a heartbeat after which another member responded."""
         for held in self._held.values():
-            held.lease_until = max(held.lease_until, signed_at + self._settings.lease_s)
+            held.lease_until = max(held.lease_until, announced_at + self._settings.lease_s)
 
     def expire(self, now: float, effects: list[Effect]) -> None:
-        """Stops the tasks whose lease has ended, if they may not go on while no member is in reach."""
+        """Stop the tasks whose leases have expired, if they may not continue while this peer is isolated."""
         for cid, held in self._held.items():
             if held.lease_until <= now and held.stop is None and self._must_stop_alone(held):
-                self.stop(cid, "released", "the lease ended and no member was in reach", effects)
+                self.stop(cid, "released", "the lease expired while no other member was reachable", effects)
 
     def _must_stop_alone(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])
@@ -168,17 +171,17 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         )
 
     def needs_company(self) -> bool:
-        """Is there a claim that must be given up when no member is in reach?"""
+        """Return whether any claim must be released when no other member is reachable."""
         return any(self._must_stop_alone(held) for held in self._held.values())
 
     def deadlines(self) -> list[float]:
-        """The times at which claims settle and leases end."""
+        """Return the times at which claims settle and leases expire."""
         live = [held for held in self._held.values() if held.stop is None]
         starts = [held.start_at for held in live if held.start_at is not None]
         return starts + [held.lease_until for held in live if self._must_stop_alone(held)]
 
     def ended(self, stimulus: TaskEnded) -> list[Op]:
-        """Drops the claim of a task that has ended here; returns the ops that tell the others."""
+        """Drop the claim of a task that has finished locally, and return the ops that record the outcome."""
         held = self._held.pop(stimulus.claim, None)
         if held is None:
             return []
@@ -187,7 +190,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             case "lost":
                 return []
             case "released" if result is not None and result.status != "cancelled":
-                return record(held.claim, result)  # it ended before it could be stopped
+                return record(held.claim, result)  # it finished before it could be stopped
             case "released":
                 return self._give_back(held)
             case "cancelled":
@@ -203,10 +206,10 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         return [held.release()] if run is None else give_back(run, held.claim, held.reason)
 
     def _approved(self, held: HeldClaim, result: TaskResult | None) -> TaskResult | None:
-        """The result to record. The success of a gate counts only if the user approved it here."""
+        """Return the result to record. A gate may succeed only if the user approved it on this machine."""
         run = self._state.run(held.key[0])
         spec = None if run is None else run.specs.get(held.key[1])
         if result is None or result.status != "success" or spec is None or gate_of(spec) is None:
             return result
-        said = self.approvals.get((*held.key, held.claim.op.attempt))
-        return None if said is None else replace(result, reason=said)
+        decision_text = self.approvals.get((*held.key, held.claim.op.attempt))
+        return None if decision_text is None else replace(result, reason=decision_text)

@@ -1,6 +1,6 @@
-"""Ends runs to which nothing happened for 35 days, as GitHub does: they need what no member has.
+"""Cancels runs that have had no activity for 35 days, as GitHub does, typically because no member can execute them.
 
-Else they would wait for ever, and the clock could forget nothing that is younger.
+Otherwise they would wait forever and prevent newer events from being pruned.
 """
 
 from collections.abc import Iterator
@@ -21,40 +21,40 @@ LOOK_S: Final = 600.0
 
 @dataclass(slots=True)
 class IdleRuns:
-    """The idle runs, as one peer sees them. It looks for them now and then, not before it knows who else is there."""
+    """Checks periodically for idle runs. The first check is delayed until this peer knows which members are online."""
 
     scheduler: Scheduler
     _look_at: float | None = None
 
     def cancels(self, now: Instant) -> list[Cancel]:
-        """The cancels that this peer is to write now."""
+        """Return the cancels that this peer should write now."""
         is_due = self._look_at is not None and now.monotonic >= self._look_at
         if is_due or self._look_at is None:
             self._look_at = now.monotonic + LOOK_S
         if not is_due:
             return []
         since = now.wall_ms - IDLE_DAYS_MAX * DAY_MS
-        reason = f"nothing happened to it for {IDLE_DAYS_MAX} days"
+        reason = f"no activity for {IDLE_DAYS_MAX} days"
         idle = [run for run in self.scheduler.state.unfinished if self._is_idle(run, since, now)]
         return [Cancel(run.id, reason) for run in idle if self._speaker(run) == self.scheduler.me]
 
     def _is_idle(self, run: Run, since_ms: int, now: Instant) -> bool:
         if run.origin is None or run.origin.submitted_ms > since_ms or run.id in self._running():
             return False
-        heard_ms = run.origin.submitted_ms if len(self.scheduler.state.members) == 1 else run.heard_ms
-        if heard_ms is None:
-            return False  # its submitter is cut off: others may run it yet
-        return max([heard_ms, *(at_ms for at_ms in run.times_ms() if at_ms <= now.wall_ms)]) <= since_ms
+        first_seen_ms = run.origin.submitted_ms if len(self.scheduler.state.members) == 1 else run.heard_ms
+        if first_seen_ms is None:
+            return False  # no other member has seen the run, so one may still execute it
+        return max([first_seen_ms, *(at_ms for at_ms in run.times_ms() if at_ms <= now.wall_ms)]) <= since_ms
 
     def _running(self) -> Iterator[str]:
         yield from (held.key[0] for held in self.scheduler.held.values())
         yield from (lease.claim.op.run for lease in self.scheduler.leases.live())
 
     def _speaker(self, run: Run) -> PeerId | None:
-        """The peer that writes the cancel: the submitter, or in its absence the admin with the least id."""
+        """Choose who writes the cancel: the submitter or, if it is offline, the online admin with the least peer id."""
         authority, me = self.scheduler.state.authority, self.scheduler.me
-        here = [peer for peer in authority.members if peer == me or self.scheduler.presence.alive(peer)]
-        if run.origin is not None and run.origin.submitter in here:
+        online = [peer for peer in authority.members if peer == me or self.scheduler.presence.alive(peer)]
+        if run.origin is not None and run.origin.submitter in online:
             return run.origin.submitter
-        admins = [peer for peer in here if authority.may(peer, "admin") and may_cancel(peer, "", authority)]
+        admins = [peer for peer in online if authority.may(peer, "admin") and may_cancel(peer, "", authority)]
         return min(admins, default=None)

@@ -1,4 +1,4 @@
-"""Keeps the leases of other members' claims, as this peer observes them."""
+"""Tracks the leases of other members' claims, as observed by this peer."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -10,12 +10,12 @@ from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.task import ClaimRecord
 
 OBSERVER_PATIENCE: Final = 1.25
-"""The leases that an observer waits: with clocks that drift by less than a tenth, the holder always expires first."""
+"""How many lease periods an observer waits. If clocks drift by less than 10%, the holder's own lease expires first."""
 
 
 @dataclass(slots=True)
 class Lease:
-    """The claim of another peer, and when its lease ends for us. At-most-once tasks are never taken over."""
+    """Another peer's claim and the local expiry time of its lease. At-most-once tasks are never taken over."""
 
     claim: ClaimRecord
     expires_at: float
@@ -40,19 +40,19 @@ class Leases(Mapping[TaskKey, Lease]):
         return len(self._leases)
 
     def begin(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
-        """Starts the lease of a new claim."""
+        """Start the lease of a new claim."""
         self.drop(key)
         self._leases[key] = Lease(claim, now + self._patience_s)
         self._by_claim[claim.cid] = key
 
     def drop(self, key: TaskKey) -> None:
-        """Drops the lease of a task, whose claim has ended or was replaced."""
+        """Drop the lease of a task whose claim has ended or was superseded."""
         lease = self._leases.pop(key, None)
         if lease is not None:
             self._by_claim.pop(lease.claim.cid, None)
 
     def renew(self, claims: Iterable[Cid], holder: PeerId, now: float) -> list[TaskKey]:
-        """Renews the leases of claims that a holder still names. Returns the tasks whose lease had expired."""
+        """Renew the leases of the claims that a holder announced. Return the tasks whose leases had already expired."""
         revived: list[TaskKey] = []
         for cid in claims:
             key = self._by_claim.get(cid)
@@ -66,12 +66,12 @@ class Leases(Mapping[TaskKey, Lease]):
         return revived
 
     def expire(self, now: float) -> list[tuple[TaskKey, ClaimRecord]]:
-        """Returns the claims whose lease has expired since the last call."""
-        over = [(key, lease) for key, lease in self._leases.items() if not lease.expired and lease.expires_at <= now]
-        for _, lease in over:
+        """Mark and return the claims whose leases have expired since the last call."""
+        expired = [(key, lease) for key, lease in self._leases.items() if not lease.expired and lease.expires_at <= now]
+        for _, lease in expired:
             lease.expired = True
-        return [(key, lease.claim) for key, lease in over]
+        return [(key, lease.claim) for key, lease in expired]
 
     def live(self) -> list[Lease]:
-        """The leases that have not expired."""
+        """Return the leases that have not expired."""
         return [lease for lease in self._leases.values() if not lease.expired]

@@ -1,8 +1,8 @@
-"""Picks the one run that counts, if peers started several for one occasion, such as the time of a schedule.
+"""Picks the winning run when peers have started several for the same trigger key, such as one time of a schedule.
 
-Peers that don't hear each other may all start it. As soon as one knows of several, the same one counts for all: a
-run that has ended before one that has not (so that a latecomer does not do again what was done), then the least in
-(Lamport, run id). What the others still have to do is not done.
+Partitioned peers may each start a run. Once they see each other's runs, they all pick the same winner. A finished run
+beats an unfinished one, so that completed work is not repeated. Ties go to the least (Lamport time, run id). The
+remaining tasks of the other runs are cancelled.
 """
 
 from collections.abc import Iterable
@@ -15,75 +15,84 @@ from coterie_protocols.scheduling.run import Run
 
 
 class Occasions:
-    """The runs of each occasion."""
+    """The runs for each trigger key."""
 
     def __init__(self) -> None:
         self._runs: dict[Occasion, tuple[Run, ...]] = {}
         self._by_workflow: dict[str, dict[RunId, Run]] = {}
 
     def take(self, run: Run) -> None:
-        """Takes a submitted run."""
-        occasion = _occasion(run)
-        if occasion is not None:
-            self._runs[occasion] = (*self._runs.get(occasion, ()), run)
-            self._by_workflow.setdefault(occasion.workflow, {})[run.id] = run
+        trigger_key = _occasion(run)
+        if trigger_key is not None:
+            self._runs[trigger_key] = (*self._runs.get(trigger_key, ()), run)
+            self._by_workflow.setdefault(trigger_key.workflow, {})[run.id] = run
 
-    def run_for(self, occasion: Occasion, authority: Authority) -> Run | None:
-        """The run that counts for an occasion, if there is one."""
-        runs = self._runs.get(occasion, ())
+    def run_for(self, trigger_key: Occasion, authority: Authority) -> Run | None:
+        """Return the winning run for a trigger key, if there is one."""
+        runs = self._runs.get(trigger_key, ())
         return next((run for run in runs if not run.void and run.is_valid(authority)), None)
 
     def all_for(self, workflow: str) -> Iterable[Run]:
-        """The runs that name an occasion of a workflow, whether they count or not."""
+        """Return all triggered runs of a workflow, including duplicates and unauthorized runs."""
         return self._by_workflow.get(workflow, {}).values()
 
     def runs_for(self, workflow: str, authority: Authority) -> tuple[Run, ...]:
-        """The runs that count for occasions of a workflow, in the order of arrival."""
+        """Return the winning triggered runs of a workflow, in order of arrival."""
         runs = self._by_workflow.get(workflow, {}).values()
         return tuple(run for run in runs if not run.void and run.is_valid(authority))
 
-    def forget(self, gone: AbstractSet[RunId]) -> set[RunId]:
-        """Drops runs; returns the others for the same occasions."""
-        changed = {each: runs for each, runs in self._runs.items() if any(run.id in gone for run in runs)}
-        left = {occasion: kept for occasion, runs in changed.items() if (kept := _without(runs, gone))}
-        self._runs = {**{each: runs for each, runs in self._runs.items() if each not in changed}, **left}
-        self._by_workflow = {
-            workflow: others
-            for workflow, by_id in self._by_workflow.items()
-            if (others := {id: run for id, run in by_id.items() if id not in gone})
+    def forget(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
+        """Drop runs, and return the remaining runs that share a trigger key with them."""
+        changed = {key: runs for key, runs in self._runs.items() if any(run.id in run_ids for run in runs)}
+        remaining = {
+            trigger_key: survivors for trigger_key, runs in changed.items() if (survivors := _without(runs, run_ids))
         }
-        return {run.id for runs in left.values() for run in runs}
+        self._runs = {**{key: runs for key, runs in self._runs.items() if key not in changed}, **remaining}
+        self._by_workflow = {
+            workflow: workflow_runs
+            for workflow, by_id in self._by_workflow.items()
+            if (workflow_runs := {id: run for id, run in by_id.items() if id not in run_ids})
+        }
+        return {run.id for runs in remaining.values() for run in runs}
 
-    def judge(self, run: Run, authority: Authority, cut: Cut) -> set[RunId]:
-        """Decides again which run counts for the occasion of `run`; returns the runs for which that changed.
+    def judge(self, run: Run, authority: Authority, horizon: Cut) -> set[RunId]:
+        """Pick the winner for the trigger key of `run` again, and return the runs whose validity changed.
 
-        What was submitted before the cut was known, and is not through, comes too late: others may have been through
-        with its occasion, and that is forgotten.
+        An unfinished run that was submitted before the time of the horizon, and is not retained, is invalidated:
+        another run for its trigger key may have finished and been pruned.
         """
-        occasion = _occasion(run)
-        rivals = () if occasion is None else self._runs.get(occasion, ())
-        if len(rivals) < 2 and not any(each.void or _is_late(each, cut) for each in rivals):
+        trigger_key = _occasion(run)
+        competitors = () if trigger_key is None else self._runs.get(trigger_key, ())
+        if len(competitors) < 2 and not any(
+            competitor.void or _is_late(competitor, horizon) for competitor in competitors
+        ):
             return set()
-        counting = [each for each in rivals if each.is_valid(authority)]
-        first = min(counting, key=lambda each: _order(each, authority), default=None)
-        late = first is not None and _is_late(first, cut) and not first.is_through(authority)
+        authorized = [competitor for competitor in competitors if competitor.is_valid(authority)]
+        winner = min(authorized, key=lambda competitor: _order(competitor, authority), default=None)
+        is_late = winner is not None and _is_late(winner, horizon) and not winner.is_through(authority)
         changed: set[RunId] = set()
-        for each in rivals:
-            stays = (each is first and not late) or each not in counting
-            other = "" if first is None else f"run {first.id} was started for the same occasion"
-            void = "" if stays else "its occasion has long passed" if late else other
-            if each.void != void:
-                each.void = void
-                changed.add(each.id)
+        for competitor in competitors:
+            is_unaffected = (competitor is winner and not is_late) or competitor not in authorized
+            duplicate_reason = "" if winner is None else f"run {winner.id} was started for the same trigger"
+            reason = (
+                ""
+                if is_unaffected
+                else "its trigger is older than the retained history"
+                if is_late
+                else duplicate_reason
+            )
+            if competitor.void != reason:
+                competitor.void = reason
+                changed.add(competitor.id)
         return changed
 
 
-def _is_late(run: Run, cut: Cut) -> bool:
-    return run.origin is not None and run.origin.submitted_ms <= cut.time_ms and run.id not in cut.kept
+def _is_late(run: Run, horizon: Cut) -> bool:
+    return run.origin is not None and run.origin.submitted_ms <= horizon.time_ms and run.id not in horizon.kept
 
 
-def _without(runs: tuple[Run, ...], gone: AbstractSet[RunId]) -> tuple[Run, ...]:
-    return tuple(run for run in runs if run.id not in gone)
+def _without(runs: tuple[Run, ...], run_ids: AbstractSet[RunId]) -> tuple[Run, ...]:
+    return tuple(run for run in runs if run.id not in run_ids)
 
 
 def _occasion(run: Run) -> Occasion | None:
@@ -91,5 +100,5 @@ def _occasion(run: Run) -> Occasion | None:
 
 
 def _order(run: Run, authority: Authority) -> tuple[bool, int, RunId]:
-    assert run.submission is not None, "only submitted runs have an occasion"
+    assert run.submission is not None, "only submitted runs have a trigger key"
     return not run.is_through(authority), run.submission.header.lamport, run.id

@@ -1,4 +1,4 @@
-"""The open tasks, as one peer sees them: each waits for its turn by rank, then for a free slot."""
+"""The local queue of open tasks. Each task waits for its rank-based claim delay, and then for a free slot."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -23,11 +23,11 @@ NOTHING_RUNS: Final[Mapping[PeerId, int]] = {}
 
 @dataclass(slots=True)
 class OpenTask:
-    """A task that may be claimed from `opens_at` on (monotonic seconds). `ranking` is for one authority."""
+    """A task that may be claimed from `opens_at` (monotonic seconds) on. `ranking` is cached for `ranked_for`."""
 
     key: TaskKey
     member: PeerId
-    """The member whose limits on this machine it counts against (`Candidates.account`)."""
+    """The member whose quota on this machine the task counts against (see `Candidates.get_quota_owner`)."""
     attempt: int
     supersedes: Cid | None
     opens_at: float
@@ -37,15 +37,17 @@ class OpenTask:
     labels: frozenset[str]
     careful: bool
     facts: TaskFacts | None = None
-    """The facts for policies; None where nothing is to run."""
+    """The facts that policies check. None if there is nothing to execute."""
     tags: frozenset[str] | None = None
-    """The tags of a task for workers (`workers.py`); None for jobs, which take up slots."""
+    """The tags of a worker task (see `workers.py`). None for a job, which occupies a slot instead."""
     counts: bool = True
-    """Does it take up a place among the waiting tasks of its member? What this peer leaves to others does not."""
+    """Whether the task counts toward its member's queue limit. Tasks that this peer leaves to others do not."""
     ranked_for: Authority | None = None
     ranking: tuple[PeerId, ...] = field(default=())
     nearest: bool = True
-    """Is this peer the nearest of all that fit, full ones too? So peers whose slots free take different tasks."""
+    """Whether this peer is the nearest eligible one, busy or not. This steers peers with a free slot to different
+    tasks.
+    """
 
 
 _Queue = WorkflowPriorityQueue[TaskKey]
@@ -53,18 +55,18 @@ _Queue = WorkflowPriorityQueue[TaskKey]
 
 @dataclass(frozen=True, slots=True)
 class _Ready:
-    """The tasks of one member whose turn has come: those to which this peer is the nearest, and the others."""
+    """The due tasks of one member: `nearest` if this peer is the nearest candidate, and `fallback` otherwise."""
 
     nearest: _Queue = field(default_factory=_Queue)
     helping: _Queue = field(default_factory=_Queue)
 
 
 class OpenTasks:
-    """The tasks that this peer may claim. They wait for their turn by rank, then in a queue for a free slot.
+    """The tasks that this peer may claim.
 
-    Of those whose turn has come, the members with the fewest running tasks here go first: else one member could keep
-    all others waiting. Of one member's tasks the most urgent is claimed first, and among equally urgent ones those to
-    which this peer is the nearest before those where it only helps out.
+    Among the due tasks, those of the member with the fewest tasks running here go first, so that one member cannot
+    starve the others. A member's tasks are ordered by priority. At equal priority, tasks for which this peer is the
+    nearest candidate go first.
     """
 
     def __init__(self, limits: MemberLimits) -> None:
@@ -83,15 +85,14 @@ class OpenTasks:
 
     @property
     def waiting(self) -> Iterable[OpenTask]:
-        """The tasks whose turn has not come, for which ranks and sightings still matter."""
+        """The tasks whose claim delay has not elapsed, and therefore still depends on rank and peer status."""
         return self._waiting.values()
 
     def get(self, key: TaskKey) -> OpenTask | None:
-        """Returns a task if it is open."""
         return self._open_tasks.get(key)
 
     def add(self, open_task: OpenTask) -> None:
-        """Adds or replaces a task. Beyond the limit of its member it waits until there is room."""
+        """Add or replace a task. If its member's queue is full, the task waits in the overflow."""
         self.remove(open_task.key)
         self._open_tasks[open_task.key] = open_task
         if not open_task.counts or self._limits.may_wait(open_task.member, self._admitted[open_task.member]):
@@ -104,17 +105,17 @@ class OpenTasks:
         self._waiting[open_task.key] = open_task
 
     def admit(self, now: float) -> None:
-        """Admits tasks that were beyond the limit of their member, as far as there is room."""
-        for member, beyond in list(self._beyond.items()):
-            while beyond and self._limits.may_wait(member, self._admitted[member]):
-                open_task = beyond.pop(next(iter(beyond)))
+        """Move tasks from the overflow into the queue, as far as each member's limit allows."""
+        for member, overflow in list(self._beyond.items()):
+            while overflow and self._limits.may_wait(member, self._admitted[member]):
+                open_task = overflow.pop(next(iter(overflow)))
                 open_task.opens_at = max(open_task.opens_at, now)
                 self._admit(open_task)
-            if not beyond:
+            if not overflow:
                 del self._beyond[member]
 
     def reached(self) -> tuple[MemberUsage, ...]:
-        """The members of which no more tasks may wait here."""
+        """Return the usage of the members that have reached their queue limit on this machine."""
         return tuple(
             MemberUsage(member, QUEUED, count + len(self._beyond.get(member, ())), self._limits.queued_max)
             for member, count in self._admitted.items()
@@ -122,7 +123,7 @@ class OpenTasks:
         )
 
     def remove(self, key: TaskKey) -> None:
-        """Removes a task, which may no longer be claimed."""
+        """Remove a task that may no longer be claimed."""
         open_task = self._open_tasks.pop(key, None)
         if open_task is None or self._beyond.get(open_task.member, {}).pop(key, None) is not None:
             return
@@ -132,63 +133,66 @@ class OpenTasks:
             (ready.nearest if key in ready.nearest else ready.helping).remove(key)
 
     def pop_due(
-        self, now: float, waits: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS
+        self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS
     ) -> OpenTask | None:
-        """Removes and returns the task to claim now, if one is due.
+        """Remove and return the task to claim now, if one is due.
 
-        `waits` has the seconds that each waiting task is left to nearer peers, None where this peer does not fit.
-        `running` counts the tasks of each member that run here.
+        `delays` has the claim delay of each waiting task in seconds, or None if this peer is not eligible. `running`
+        has the number of tasks that run here for each member.
         """
-        found = self.due(now, waits, running)
-        if found is None:
+        candidate = self.due(now, delays, running)
+        if candidate is None:
             return None
-        self.remove(found[1].key)
-        return found[1]
+        self.remove(candidate[1].key)
+        return candidate[1]
 
     def due(
-        self, now: float, waits: Mapping[TaskKey, float | None], running: Mapping[PeerId, int]
+        self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int]
     ) -> tuple[Turn, OpenTask] | None:
-        """Returns the task to claim now, if one is due, and its turn: the least goes first."""
-        for each in [each for each in self._waiting.values() if _due(each, waits) <= now]:
-            ready = self._ready.setdefault(each.member, _Ready())
-            queue = ready.nearest if each.nearest else ready.helping
+        """Return the precedence and the task to claim now, if one is due. The least precedence goes first."""
+        for item in [item for item in self._waiting.values() if _due(item, delays) <= now]:
+            ready = self._ready.setdefault(item.member, _Ready())
+            queue = ready.nearest if item.nearest else ready.helping
             if len(queue) < QUEUE_MAX:
-                queue.push(each.key, each.priority, self._place(each), each.opens_at)
-                del self._waiting[each.key]
-        order: list[tuple[Turn, OpenTask]] = []
+                queue.push(item.key, item.priority, self._place(item), item.opens_at)
+                del self._waiting[item.key]
+        candidates: list[tuple[Turn, OpenTask]] = []
         for member, queue in self._served(running):
             queue.age(now)
             first = queue.peek()
-            helping = queue is self._ready[member].helping
-            turn = (running.get(member, 0), first.aged, helping, first.lamport)
-            order.append((turn, self._open_tasks[first.task]))
-        return min(order, key=lambda each: each[0], default=None)
+            is_fallback = queue is self._ready[member].helping
+            precedence = (running.get(member, 0), first.aged, is_fallback, first.lamport)
+            candidates.append((precedence, self._open_tasks[first.task]))
+        return min(candidates, key=lambda item: item[0], default=None)
 
-    def _place(self, each: OpenTask) -> int:
-        """The place of a task among equally urgent ones. Who helps out with tasks for workers begins anywhere:
-        the first ones are those that the nearest member is about to take."""
-        if each.nearest or each.tags is None:
-            return each.lamport
-        return int.from_bytes(claim_order(each.combined, self._limits.me)[1][:PLACE_BYTES], "big")
+    def _place(self, open_task: OpenTask) -> int:
+        """Return the position of a task among tasks of equal priority.
+
+        A peer that is not the nearest takes worker tasks in pseudorandom order, because the nearest member is about to
+        claim the oldest ones.
+        """
+        if open_task.nearest or open_task.tags is None:
+            return open_task.lamport
+        return int.from_bytes(claim_order(open_task.combined, self._limits.me)[1][:PLACE_BYTES], "big")
 
     def rank_anew(self) -> None:
-        """Lets all tasks wait for their turn again: to some this peer is no longer the nearest, or now is."""
+        """Return all tasks to the waiting state, because the nearest candidate may have changed."""
         for open_task in list(self._open_tasks.values()):
             self.add(open_task)
 
     def _served(self, running: Mapping[PeerId, int]) -> Iterator[tuple[PeerId, _Queue]]:
-        """The tasks that wait for a free slot, by members that may have one more task run here."""
+        """Yield the nonempty ready queues of the members that may run another task here."""
         for member, ready in self._ready.items():
             if self._limits.may_run(member, running.get(member, 0)):
                 yield from ((member, queue) for queue in (ready.nearest, ready.helping) if queue)
 
-    def next_due(self, waits: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS) -> float:
-        """The time at which the next task may be claimed; infinity if there is none, minus infinity if one is due."""
+    def next_due(self, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS) -> float:
+        """Return when the next task may be claimed: infinity if there is none, minus infinity if one is due."""
         if any(self._served(running)):
             return float("-inf")
-        return min((_due(open_task, waits) for open_task in self._waiting.values()), default=float("inf"))
+        return min((_due(open_task, delays) for open_task in self._waiting.values()), default=float("inf"))
 
 
-def _due(open_task: OpenTask, waits: Mapping[TaskKey, float | None]) -> float:
-    wait = waits.get(open_task.key)
-    return float("inf") if wait is None else open_task.opens_at + wait
+def _due(open_task: OpenTask, delays: Mapping[TaskKey, float | None]) -> float:
+    delay = delays.get(open_task.key)
+    return float("inf") if delay is None else open_task.opens_at + delay

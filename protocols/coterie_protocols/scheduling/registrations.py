@@ -1,7 +1,8 @@
-"""Keeps the registered workflows by name. The newest valid op about a name counts.
+"""Tracks the registered workflows. For each name, the newest effective op wins.
 
-A name belongs to who registered it. Under later rules others may have it only once it is free; an admin always may.
-A shared one is nobody's: whoever may submit replaces it. Where a workflow of somebody's has the same name, that counts.
+A name belongs to the member that registered it. From version 2 of the rules on, only an admin may replace it; other
+members must wait until it is unregistered. A shared workflow has no owner, so any member with the `submit` role may
+replace it. An owned workflow takes precedence over a shared one with the same name.
 """
 
 from collections.abc import Mapping
@@ -15,7 +16,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 
 Newness = tuple[int, Cid, int]
-"""(Lamport time, event, index of the op): the greatest is the newest."""
+"""(Lamport time, event, op index). The greatest value is the newest."""
 _Word = tuple[Header, Register | Unregister]
 
 
@@ -28,7 +29,7 @@ class Registration:
 
 
 class Registrations:
-    """All `register` and `unregister` ops, judged by the authority that each call passes in."""
+    """All `register` and `unregister` ops, evaluated against the authority passed to each call."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -40,73 +41,78 @@ class Registrations:
         self._judged_by: Authority | None = None
 
     def take(self, header: Header, index: int, op: Register | Unregister, authority: Authority) -> None:
-        """Takes in op `index` of an event."""
+        """Record op `index` of an event."""
         self._judged_by = None
-        newness = header.lamport, header.cid, index
+        order = header.lamport, header.cid, index
         if not op.shared:
-            self._said.setdefault(op.name, {})[newness] = header, op
+            self._said.setdefault(op.name, {})[order] = header, op
             return
         by_author = self._shared.setdefault(op.name, {})
-        counts = authority.allows(header, "submit")
-        if header.author not in by_author or (counts and by_author[header.author][0] < newness):
-            by_author[header.author] = newness, (header, op)
+        is_authorized = authority.allows(header, "submit")
+        if header.author not in by_author or (is_authorized and by_author[header.author][0] < order):
+            by_author[header.author] = order, (header, op)
 
     def shared_events(self) -> set[Cid]:
-        """The events that have the last word of each author on shared workflows."""
+        """Return the events that contain each author's newest op for each shared workflow."""
         return {header.cid for by_author in self._shared.values() for _, (header, _) in by_author.values()}
 
     def judge_again(self) -> None:
-        """Drops what was found out about the past of events, since a part of it is forgotten."""
+        """Discard the cached causal order, which changes when events are pruned or arrive late."""
         self._known.clear()
         self._judged_by = None
 
     def current(self, authority: Authority) -> Mapping[str, Registration]:
-        """The registered workflows by name."""
+        """Return the registered workflows by name."""
         if self._judged_by is authority:
             return self._current
         self._current = {}
-        for name, said in sorted(self._said.items()):
-            words = self._counting[name] = self._judge([said[newness] for newness in sorted(said)], authority)
-            if words and isinstance(op := words[-1][1], Register):
-                self._current[name] = Registration(words[-1][0], op)
+        for name, ops_by_order in sorted(self._said.items()):
+            ops = self._counting[name] = self._judge([ops_by_order[order] for order in sorted(ops_by_order)], authority)
+            if ops and isinstance(op := ops[-1][1], Register):
+                self._current[name] = Registration(ops[-1][0], op)
         self._current = dict(sorted({**self._shared_by(authority), **self._current}.items()))
         self._judged_by = authority
         return self._current
 
     def _shared_by(self, authority: Authority) -> dict[str, Registration]:
-        """The shared workflows by name."""
-        found: dict[str, Registration] = {}
+        """Return the shared workflows by name."""
+        workflows: dict[str, Registration] = {}
         for name, by_author in self._shared.items():
-            counting = [said for said in by_author.values() if authority.allows(said[1][0], "submit")]
-            if counting:
-                header, op = max(counting, key=lambda said: said[0])[1]
+            effective = [entry for entry in by_author.values() if authority.allows(entry[1][0], "submit")]
+            if effective:
+                header, op = max(effective, key=lambda entry: entry[0])[1]
                 if isinstance(op, Register):
-                    found[name] = Registration(header, op)
-        return found
+                    workflows[name] = Registration(header, op)
+        return workflows
 
     def registrar(self, name: str, lamport: int, authority: Authority) -> PeerId | None:
-        """The member that last registered a workflow before a Lamport time."""
+        """Return the member that last registered a workflow before a Lamport time."""
         self.current(authority)
-        words = reversed(self._counting.get(name, []))
-        return next((said.author for said, op in words if said.lamport < lamport and isinstance(op, Register)), None)
+        ops = reversed(self._counting.get(name, []))
+        return next(
+            (header.author for header, op in ops if header.lamport < lamport and isinstance(op, Register)), None
+        )
 
-    def _judge(self, words: list[_Word], authority: Authority) -> list[_Word]:
-        """Returns the valid ones of the ops about a name, which come oldest first."""
-        counting: list[_Word] = []
+    def _judge(self, ops: list[_Word], authority: Authority) -> list[_Word]:
+        """Return the effective ops among the ops for one name, which must be sorted oldest first."""
+        effective: list[_Word] = []
         owners: set[PeerId] = set()
-        for header, op in words:
+        for header, op in ops:
             if not authority.allows(header, "submit"):
                 continue
-            free = not authority.under_rules(header) or authority.allows(header, "admin")
-            if free or owners <= {header.author} or self._is_free(header, counting):
-                counting.append((header, op))
+            is_unrestricted = not authority.under_rules(header) or authority.allows(header, "admin")
+            if is_unrestricted or owners <= {header.author} or self._is_free(header, effective):
+                effective.append((header, op))
                 owners |= {header.author} if isinstance(op, Register) else set()
-        return counting
+        return effective
 
-    def _is_free(self, header: Header, before: list[_Word]) -> bool:
-        """Was the name free, or the author's own, in the causal past of an event? `before` has the valid ops so far."""
-        known = (word for word in reversed(before) if self._knows(header, word[0]))
-        last, op = next(known, (header, None))
+    def _is_free(self, header: Header, earlier: list[_Word]) -> bool:
+        """Return whether, in the event's causal past, the name was unregistered or belonged to the event's author.
+
+        `earlier` contains the effective ops so far.
+        """
+        ancestors = (entry for entry in reversed(earlier) if self._knows(header, entry[0]))
+        last, op = next(ancestors, (header, None))
         return last.author == header.author or isinstance(op, Unregister)
 
     def _knows(self, header: Header, other: Header) -> bool:
@@ -116,5 +122,9 @@ class Registrations:
         return self._known[key]
 
     def digest_value(self, authority: Authority) -> Value:
-        """Returns what the state digest covers: the name and the event of each that stands and is somebody's own."""
-        return [[name, each.header.cid] for name, each in self.current(authority).items() if not each.op.shared]
+        """Return the input to the state digest: the name and event of each registered workflow that is not shared."""
+        return [
+            [name, registration.header.cid]
+            for name, registration in self.current(authority).items()
+            if not registration.op.shared
+        ]

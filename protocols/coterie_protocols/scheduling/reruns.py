@@ -1,8 +1,8 @@
-"""Reruns: decides which tasks run again, and which keep their results of the run before.
+"""Reruns: decides which tasks are executed again and which reuse their results from the previous run.
 
-A rerun is a run of its own, so that every peer can take part in it. Its submission names the run before. What a task
-keeps is recorded like any other result, by a claim and a `done`: by the author of the submission if it may work, else
-by whoever claims the task.
+A rerun is a separate run, so every peer can take part in it. Its submission names the previous run. A reused result is
+recorded like any other, with a claim and a `done`. The submitter writes these if it has the `work` role; otherwise the
+peer that claims the task does.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,90 +17,99 @@ from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskResult
 
 
-def tasks_again(before: Run, rerun: Rerun, authority: Authority) -> set[str]:
-    """The tasks of an ended run that a rerun of it runs again."""
+def tasks_again(previous: Run, rerun: Rerun, authority: Authority) -> set[str]:
+    """Return the tasks of a finished run that the rerun executes again."""
     if rerun.job:
-        chosen = [spec.id for spec in before.specs.values() if rerun.job in (spec.id, spec.job)]
+        chosen = [spec.id for spec in previous.specs.values() if rerun.job in (spec.id, spec.job)]
     elif rerun.failed:
-        chosen = [task for task in before.specs if before.view(task, authority).status not in ("success", "skipped")]
+        chosen = [
+            task for task in previous.specs if previous.view(task, authority).status not in ("success", "skipped")
+        ]
     else:
-        return set(before.specs)
-    return with_dependents(chosen, before.dependents)
+        return set(previous.specs)
+    return with_dependents(chosen, previous.dependents)
 
 
 def kept_results(run: Run, state: State) -> Mapping[str, TaskResult]:
-    """The results that the tasks of a rerun keep of the run before, by task; nothing for other runs.
+    """Return the results that a rerun reuses from the previous run, by task. Empty if the run is not a rerun.
 
-    What was skipped for want of its needs will be so again. A job that was approved needs a new approval.
+    A task that was skipped because of its needs is omitted, because it will be skipped again. An approved job that is
+    executed again needs a new approval.
     """
     rerun = run.submission.op.rerun if run.submission is not None else None
-    before = state.run(rerun.run) if rerun is not None else None
-    if rerun is None or before is None or before.submission is None:
+    previous = state.run(rerun.run) if rerun is not None else None
+    if rerun is None or previous is None or previous.submission is None:
         return {}
-    again = tasks_again(before, rerun, state.authority)
-    kept: dict[str, TaskResult] = {}
-    submitted = {spec.id: spec for spec in before.submission.op.tasks}
-    for task in before.deferred:
-        done, cells = before.standing(task, state.authority).done, before.cells(task, state.authority)
-        if done is None or not cells or task in before.specs:
-            continue  # no cells took its place: it is looked at below
-        gated = gate_of(submitted[task]) is not None and any(cell.id in again for cell in cells)
-        if not gated and not again.intersection(before.needs(cells[0].id)):
-            kept[task] = replace(_result(done.op), cells=repeated_tasks(cells, before, rerun, state.authority))
-    for task in before.specs:
-        view = before.view(task, state.authority)
-        if task in again or view.status is None:
+    rerun_tasks = tasks_again(previous, rerun, state.authority)
+    reused: dict[str, TaskResult] = {}
+    submitted = {spec.id: spec for spec in previous.submission.op.tasks}
+    for task in previous.deferred:
+        done, combinations = previous.standing(task, state.authority).done, previous.cells(task, state.authority)
+        if done is None or not combinations or task in previous.specs:
+            continue  # not replaced by combinations; handled in the next loop
+        needs_approval = gate_of(submitted[task]) is not None and any(
+            combination.id in rerun_tasks for combination in combinations
+        )
+        if not needs_approval and not rerun_tasks.intersection(previous.needs(combinations[0].id)):
+            reused[task] = replace(
+                _result(done.op), cells=repeated_tasks(combinations, previous, rerun, state.authority)
+            )
+    for task in previous.specs:
+        view = previous.view(task, state.authority)
+        if task in rerun_tasks or view.status is None:
             continue
-        if view.done is not None:  # the cells of a deferred task may have been refused, whatever its result
-            kept[task] = replace(_result(view.done.op), status=view.status, reason=view.reason)
+        if view.done is not None:  # use the view's status: an expansion may have failed despite a successful result
+            reused[task] = replace(_result(view.done.op), status=view.status, reason=view.reason)
         elif view.status != "skipped":
-            ended_ms = before.ended_ms(state.authority) or 0
-            kept[task] = TaskResult(view.status, started_ms=ended_ms, ended_ms=ended_ms, reason=view.reason)
-    return kept
+            ended_ms = previous.ended_ms(state.authority) or 0
+            reused[task] = TaskResult(view.status, started_ms=ended_ms, ended_ms=ended_ms, reason=view.reason)
+    return reused
 
 
-def repeated_tasks(tasks: Iterable[TaskSpec], before: Run, rerun: Rerun, authority: Authority) -> tuple[TaskSpec, ...]:
-    """The tasks as a rerun has them.
+def repeated_tasks(
+    tasks: Iterable[TaskSpec], previous: Run, rerun: Rerun, authority: Authority
+) -> tuple[TaskSpec, ...]:
+    """Return the task specs adjusted for a rerun.
 
-    Where one cell of a matrix runs again alone, it must not be cancelled because others failed in the run before.
+    If only part of a matrix is executed again, fail-fast is disabled, so that reused failures do not cancel that part.
     """
-    again = tasks_again(before, rerun, authority) if rerun.job else set(before.specs)
-    partly = {spec.job for spec in before.specs.values() if spec.id not in again}
-    return tuple(replace(task, fail_fast=task.fail_fast and task.job not in partly) for task in tasks)
+    rerun_tasks = tasks_again(previous, rerun, authority) if rerun.job else set(previous.specs)
+    partial_jobs = {spec.job for spec in previous.specs.values() if spec.id not in rerun_tasks}
+    return tuple(replace(task, fail_fast=task.fail_fast and task.job not in partial_jobs) for task in tasks)
 
 
 def kept_from(run: Run, task: str, state: State) -> Run | None:
-    """The run in which a task was carried out whose result this rerun keeps; None where it has none from before."""
-    found, done = None, run.standing(task, state.authority).done
+    """Return the earlier run that executed a task whose result this rerun reuses, or None if it is not reused."""
+    source, done = None, run.standing(task, state.authority).done
     while done is not None and run.submission is not None and run.submission.op.rerun is not None:
-        before = state.run(run.submission.op.rerun.run)
-        earlier = before.standing(task, state.authority).done if before is not None else None
-        if before is None or earlier is None or _result(earlier.op) != _result(done.op):
+        previous = state.run(run.submission.op.rerun.run)
+        earlier = previous.standing(task, state.authority).done if previous is not None else None
+        if previous is None or earlier is None or _result(earlier.op) != _result(done.op):
             break
-        found = run = before
-    return found
+        source = run = previous
+    return source
 
 
 def next_attempt(run: Run, state: State) -> int:
-    """The number of the next rerun, of this run or of any that repeats the same one."""
-    first = first_try(run, state)
-    again = (each for each in state.runs if each.origin is not None and each.origin.rerun is not None)
-    return 1 + max((attempt_of(each) for each in again if first_try(each, state) is first), default=1)
+    """Return the attempt number of the next rerun, considering all reruns of the same original run."""
+    original = first_try(run, state)
+    reruns = (other for other in state.runs if other.origin is not None and other.origin.rerun is not None)
+    return 1 + max((attempt_of(other) for other in reruns if first_try(other, state) is original), default=1)
 
 
 def attempt_of(run: Run) -> int:
-    """1, or which rerun it is."""
+    """Return the attempt number of a run, which is 1 unless it is a rerun."""
     rerun = run.origin.rerun if run.origin is not None else None
     return 1 if rerun is None else rerun.attempt
 
 
 def first_try(run: Run, state: State) -> Run:
-    """The run that a chain of reruns began with; each names one that was there before it."""
+    """Return the first run in a chain of reruns. The chain has no cycles, because a rerun names an earlier run."""
     while run.origin is not None and run.origin.rerun is not None:
-        before = state.run(run.origin.rerun.run)
-        if before is None:
+        previous = state.run(run.origin.rerun.run)
+        if previous is None:
             break
-        run = before
+        run = previous
     return run
 
 

@@ -1,6 +1,7 @@
-"""Decides which members may cancel the runs, and replace the workflows, of others.
+"""Decides which members may cancel the runs and replace the workflows of other members.
 
-The rules of the first release let every member with the role `submit` do so, and hold for events of their time.
+The rules of the first release allow every member with the `submit` role to do so. They still apply to events written
+before the rules were upgraded.
 """
 
 from collections.abc import Collection
@@ -15,26 +16,26 @@ from coterie_protocols.scheduling.registrations import Registrations
 
 
 def may_change(peer: PeerId, owners: Collection[PeerId], authority: Authority) -> bool:
-    """May a peer cancel or replace something that belongs to `owners`, from now on?"""
+    """Return whether a peer may now cancel or replace something that belongs to `owners`."""
     return peer in owners or authority.rules_from is None or authority.may(peer, "admin")
 
 
 class Rights:
-    """The rights over runs, by the authority that each call passes in."""
+    """The permissions on runs, evaluated against the authority passed to each call."""
 
     def __init__(self, clock: Clock, registrations: Registrations) -> None:
         self.automatic_cancels = AutomaticCancels(clock)
         self._registrations = registrations
 
     def owners(self, header: Header, op: Submit, authority: Authority) -> tuple[PeerId, ...]:
-        """The submitter of a run, and the member that had registered its workflow by then, if one had."""
+        """Return the submitter of a run and, if different, the member that had registered its workflow at that time."""
         registrar = None
         if op.occasion is not None:
             registrar = self._registrations.registrar(op.occasion.workflow, header.lamport, authority)
         return (header.author,) if registrar in (None, header.author) else (header.author, registrar)
 
     def may_cancel(self, header: Header, op: Cancel, run: tuple[Header, Submit], authority: Authority) -> bool:
-        """Does a cancel count, given that its author has the role for it?"""
+        """Return whether a cancel is effective, assuming that its author has the required role."""
         return (
             not authority.under_rules(header)
             or authority.allows(header, "admin")

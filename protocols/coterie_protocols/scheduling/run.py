@@ -1,4 +1,4 @@
-"""Derives the status and results of a run and its tasks from the records."""
+"""Derives the status and results of a run and its tasks from the run's records."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -28,25 +28,25 @@ from coterie_protocols.scheduling.task import (
 
 @dataclass(slots=True)
 class DerivedTasks:
-    """Values that follow from the records of a run's tasks, as far as somebody asked for them. By task, or by job."""
+    """Lazily computed values derived from the records of a run, keyed by task or by job."""
 
     views: dict[str, TaskView] = field(default_factory=dict[str, TaskView])
     matrices: dict[str, Matrix] = field(default_factory=dict[str, Matrix])
     results: dict[str, NeedResult] = field(default_factory=dict[str, NeedResult])
     awaited: dict[str, str] = field(default_factory=dict[str, str])
-    """The last need that has not ended, of tasks that wait for their needs."""
+    """For each task that is waiting for its needs, the last need that has not finished."""
     news: list[str] = field(default_factory=list[str])
-    """Tasks of which more was said than their views show."""
+    """The tasks whose views do not reflect their latest records."""
     changes: set[str | None] = field(default_factory=set[str | None])
-    """Tasks whose views changed, None for all; until somebody takes them."""
+    """The tasks whose views have changed since the last `pop_changes`. None means all tasks."""
 
 
 class Run(RunRecords):
-    """A run as all peers see it that have the same events."""
+    """A run. All peers that have the same events derive the same state for it."""
 
-    def __init__(self, id: RunId, rights: Rights, read: Callable[[RunRecords], None]) -> None:
-        super().__init__(id, read)
-        self._rights = rights
+    def __init__(self, id: RunId, permissions: Rights, reload: Callable[[RunRecords], None]) -> None:
+        super().__init__(id, reload)
+        self._rights = permissions
         self._void = ""
 
     def _begin(self) -> None:
@@ -55,7 +55,7 @@ class Run(RunRecords):
 
     @property
     def void(self) -> str:
-        """The reason why the run is dropped: another one counts for its occasion. Empty for all others."""
+        """Why the run was invalidated, such as another run winning its trigger key. Empty if it was not."""
         return self._void
 
     @void.setter
@@ -63,7 +63,7 @@ class Run(RunRecords):
         self._void, self._outcome = reason, None
 
     def unload(self, authority: Authority) -> None:
-        """Drops the records of a run that has ended, and keeps its outcome."""
+        """Evict the records of a finished run, keeping its outcome and digest."""
         if self._outcome is None:
             status, ended_ms, is_valid = self.status(authority), self.ended_ms(authority), self.is_valid(authority)
             self._outcome = Outcome(status, ended_ms, is_valid, self.is_over(authority), _shared(self.authors()))
@@ -71,70 +71,72 @@ class Run(RunRecords):
         self._drop_records()
 
     def concerns(self, changed: frozenset[PeerId]) -> bool:
-        """May other rights of these peers change what became of the run? A cancel hangs on those of others, too."""
+        """Return whether role changes of these peers can affect the outcome. Cancels depend on other peers' roles
+        too.
+        """
         return self._outcome is None or self.has_cancels or not changed.isdisjoint(self._outcome.authors)
 
     def _forget(self, task: str) -> None:
         super()._forget(task)
-        if self.cancels:  # some count only while no task has begun
+        if self.cancels:  # some cancels apply only while no task has started
             self._derived = DerivedTasks()
         self._derived.news.append(task)
 
     def forget_all(self) -> None:
-        """Drops all derived values, after the submission, a cancel or the authority changed."""
+        """Discard all derived values after the submission, a cancel or the authority has changed."""
         super().forget_all()
         if self.is_loaded:
             self._derived = DerivedTasks()
 
     def take_changes(self, authority: Authority) -> set[str | None]:
-        """The tasks whose views have changed since the last call; None for the whole run."""
+        """Return the tasks whose views have changed since the last call. None means the whole run."""
         self._renew(authority)
         changes, self._derived.changes = self._derived.changes, set()
         return changes
 
     def _renew(self, authority: Authority) -> None:
-        """Derives anew the views of tasks with news, and of others as far as that changes anything for them."""
+        """Recompute the views of stale tasks, and propagate any changes to the tasks that they affect."""
         if len(self._derived.views) < len(self.specs):
             self._derived = DerivedTasks(changes={None})
         derived = self._derived
         while derived.news:
             task = derived.news.pop()
-            before = derived.views.get(task)
-            if before is None:
+            old_view = derived.views.get(task)
+            if old_view is None:
                 continue  # the run has no such task
-            now = derived.views[task] = self._derive(before.spec, authority)
+            new_view = derived.views[task] = self._derive(old_view.spec, authority)
             derived.changes.add(task)
-            derived.results.pop(now.spec.job, None)
-            if _counts_in_matrix(now) != _counts_in_matrix(before):
-                derived.news += self._renew_matrix(now.spec.job, authority)
-            if _counts_for_dependents(now) != _counts_for_dependents(before):
+            derived.results.pop(new_view.spec.job, None)
+            if _counts_in_matrix(new_view) != _counts_in_matrix(old_view):
+                derived.news += self._renew_matrix(new_view.spec.job, authority)
+            if _counts_for_dependents(new_view) != _counts_for_dependents(old_view):
                 dependents = self._graph.dependents(task)
-                derived.news += [each for each in dependents if derived.awaited.get(each, task) == task]
+                derived.news += [dependent for dependent in dependents if derived.awaited.get(dependent, task) == task]
 
     def _renew_matrix(self, job: str, authority: Authority) -> Iterable[str]:
-        """Looks at a matrix again; returns the tasks in it for which something is different now."""
-        before = self._derived.matrices.pop(job, None)
-        if before is None:
+        """Recompute the state of a matrix, and return the tasks that the change affects."""
+        old_matrix = self._derived.matrices.pop(job, None)
+        if old_matrix is None:
             return ()
-        now = self._matrix(job, authority)
-        return self._graph.jobs[job] if now.failed != before.failed else now.turns ^ before.turns
+        new_matrix = self._matrix(job, authority)
+        return self._graph.jobs[job] if new_matrix.failed != old_matrix.failed else new_matrix.turns ^ old_matrix.turns
 
     def view(self, task: str, authority: Authority) -> TaskView:
-        """The task, with its needs and its run's fate taken into account."""
+        """Return the view of a task, which accounts for its needs and for cancellation or invalidation of the run."""
         view = self._view(task, authority)
         if self.void and view.status is None:
             return TaskView(view.spec, view.standing, False, "cancelled", None, self.void)
         return view
 
     def is_through(self, authority: Authority) -> bool:
-        """Has every task ended by itself, and not because the run is void?"""
+        """Return whether every task has a status, ignoring any invalidation of the run."""
         return all(self._view(task, authority).status is not None for task in self.specs)
 
     def _view(self, task: str, authority: Authority) -> TaskView:
         if self._derived.news:
             self._renew(authority)
         if task not in self._derived.views:
-            # `specs` has needs first, so that long chains of needs do not recurse.
+            # `specs` is in topological order, which avoids recursion on long chains of needs.
             for spec in self.specs.values():
                 if spec.id not in self._derived.views:
                     self._derived.views[spec.id] = self._derive(spec, authority)
@@ -143,43 +145,48 @@ class Run(RunRecords):
         return self._derived.views[task]
 
     def _derive(self, spec: TaskSpec, authority: Authority) -> TaskView:
-        standing = self.standing(spec.id, authority)
+        task_state = self.standing(spec.id, authority)
         if spec.id in self._refused:
-            return TaskView(spec, standing, False, "failure", standing.done, self._refused[spec.id])
-        if standing.done is not None:
-            return TaskView(spec, standing, False, standing.done.op.status, standing.done, standing.done.op.reason)
+            return TaskView(spec, task_state, False, "failure", task_state.done, self._refused[spec.id])
+        if task_state.done is not None:
+            return TaskView(
+                spec, task_state, False, task_state.done.op.status, task_state.done, task_state.done.op.reason
+            )
         cancel = self.cancelled(authority) or self.cancelled(authority, spec.id) if self.cancels else None
         if cancel is not None:
-            return TaskView(spec, standing, False, "cancelled", None, cancel.reason or "the run was cancelled")
-        if standing.lost:
-            tries = standing.attempt - 1
+            return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
+        if task_state.lost:
+            attempts = task_state.attempt - 1
             reason = (
-                f"given up after {tries} attempts that nobody finished"
-                if tries - standing.failures >= ATTEMPTS_LOST_MAX
-                else "it may run once only, and the machine that ran it was removed"
+                f"abandoned after {attempts} unfinished attempts"
+                if attempts - task_state.failures >= ATTEMPTS_LOST_MAX
+                else "the task may run at most once, and the machine that was running it was removed"
             )
-            return TaskView(spec, standing, False, "failure", None, reason)
+            return TaskView(spec, task_state, False, "failure", None, reason)
         if spec.fail_fast and (failed := self._matrix(spec.job, authority).failed):
-            return TaskView(spec, standing, False, "cancelled", None, f"fail-fast: {failed} failed")
-        return self._await_needs(spec, standing, authority)
+            return TaskView(spec, task_state, False, "cancelled", None, f"fail-fast: {failed} failed")
+        return self._await_needs(spec, task_state, authority)
 
     def cancelled(self, authority: Authority, task: str = "") -> Cancel | None:
-        """The cancel that counts for the run, or with `task` for that task alone."""
-        said = self.cancellation(authority, task)
-        return None if said is None else said[1]
+        """Return the effective cancel op of the run or, if `task` is set, of only that task."""
+        cancellation = self.cancellation(authority, task)
+        return None if cancellation is None else cancellation[1]
 
     def cancellation(self, authority: Authority, task: str = "") -> tuple[Header, Cancel] | None:
-        """The cancel that counts, with its event."""
-        said = [key for key, (_, op) in self.cancels.items() if op.task == task]
-        valid = [key for key in said if self._counts(*self.cancels[key], authority)]
+        """Return the effective cancel op together with the header of its event."""
+        keys = [key for key, (_, op) in self.cancels.items() if op.task == task]
+        valid = [key for key in keys if self._counts(*self.cancels[key], authority)]
         if valid and self.began(authority, task):
             valid = [key for key in valid if not self.cancels[key][1].waiting]
         return self.cancels[min(valid)] if valid else None
 
     def is_disputed(self, authority: Authority) -> bool:
-        """Did somebody cancel it who may not, or claim what was claimed? Only what they knew then tells that."""
-        has_known_rivals = self.has_rivals and any(record.rivals for record in self._records.values())
-        return has_known_rivals or not all(self._counts(*said, authority) for said in self.cancels.values())
+        """Return whether the run has an ineffective cancel or a knowingly duplicate claim.
+
+        Evaluating either requires the causal past of the event.
+        """
+        has_duplicate_claims = self.has_rivals and any(record.rivals for record in self._records.values())
+        return has_duplicate_claims or not all(self._counts(*cancel, authority) for cancel in self.cancels.values())
 
     def _counts(self, header: Header, op: Cancel, authority: Authority) -> bool:
         has_role = authority.allows(header, "submit") or (bool(op.task) and authority.allows(header, "work"))
@@ -188,20 +195,20 @@ class Run(RunRecords):
         return self._rights.may_cancel(header, op, (self.submission.header, self.submission.op), authority)
 
     def ready_at(self, spec: TaskSpec, authority: Authority) -> int:
-        """The Lamport time from which a task's needs were met."""
+        """Return the Lamport time at which a task's needs were met."""
         assert self.submission is not None, "only submitted runs have tasks"
         dones = [self._view(need, authority).done for need in self._graph.needs[spec.id]]
         return max(self.submission.header.lamport, *(done.header.lamport for done in dones if done is not None), 0)
 
     def is_over(self, authority: Authority) -> bool:
-        """Has every task ended, and is every claim released?"""
+        """Return whether every task has a status and no task is still claimed."""
         if self._outcome is not None:
             return self._outcome.is_over
         views = (self.view(task, authority) for task in self.specs)
         return all(view.status is not None and view.standing.phase != "claimed" for view in views)
 
     def _matrix(self, job: str, authority: Authority) -> Matrix:
-        """The facts that the tasks of a job have to know of each other."""
+        """Return the state that the tasks of a job share."""
         if job not in self._derived.matrices:
             tasks = self._graph.jobs[job]
             self._derived.matrices[job] = matrix_of(
@@ -210,27 +217,27 @@ class Run(RunRecords):
         return self._derived.matrices[job]
 
     def _is_dropped(self, task: str, authority: Authority) -> bool:
-        """Was the task cancelled alone, and nobody works on it any more?"""
+        """Return whether the task was cancelled individually and is no longer claimed."""
         is_cancelled = bool(self.cancels) and self.cancelled(authority, task) is not None
         return is_cancelled and self.standing(task, authority).phase != "claimed"
 
-    def _await_needs(self, spec: TaskSpec, standing: TaskStanding, authority: Authority) -> TaskView:
+    def _await_needs(self, spec: TaskSpec, task_state: TaskStanding, authority: Authority) -> TaskView:
         needs = self._graph.needs[spec.id]
-        # The last one, since they end more or less in order: so it is not another one after each end.
+        # Wait for the last unfinished need. Needs finish roughly in order, so this rarely has to be recomputed.
         awaited = next((need for need in reversed(needs) if _goes_on(self._derived.views[need])), None)
         if awaited is not None:
             self._derived.awaited[spec.id] = awaited
-            return TaskView(spec, standing, False, None, None, "waits for its needs")
+            return TaskView(spec, task_state, False, None, None, "waiting for its dependencies")
         self._derived.awaited.pop(spec.id, None)
         unmet = [need for need in needs if outcome(self._derived.views[need]) != "success"]
         if unmet and not spec.conditional:
-            return TaskView(spec, standing, False, "skipped", None, f"needs {unmet[0]}, which did not succeed")
+            return TaskView(spec, task_state, False, "skipped", None, f"needs {unmet[0]}, which did not succeed")
         if spec.max_parallel and spec.id not in self._matrix(spec.job, authority).turns:
-            return TaskView(spec, standing, False, None, None, f"max-parallel is {spec.max_parallel}")
-        return TaskView(spec, standing, standing.phase == "open", None, None)
+            return TaskView(spec, task_state, False, None, None, f"max-parallel is {spec.max_parallel}")
+        return TaskView(spec, task_state, task_state.phase == "open", None, None)
 
     def status(self, authority: Authority) -> RunStatus:
-        """The run as a whole: GitHub's rules, a failure that `continue-on-error` allows being a success."""
+        """Return the status of the run by GitHub's rules. A failure with `continue-on-error` counts as a success."""
         if self._outcome is not None:
             return self._outcome.status
         if self.void:
@@ -238,8 +245,8 @@ class Run(RunRecords):
         views = [self._view(task, authority) for task in self.specs]
         outcomes = {outcome(view) for view in views}
         if None in outcomes:
-            begun = any(view.status or view.standing.claim is not None for view in views)
-            return "running" if begun or self._graph.has_cells else "queued"
+            has_started = any(view.status or view.standing.claim is not None for view in views)
+            return "running" if has_started or self._graph.has_cells else "queued"
         if "cancelled" in outcomes and self.cancelled(authority):
             return "cancelled"
         if "failure" in outcomes:
@@ -247,21 +254,21 @@ class Run(RunRecords):
         return "cancelled" if "cancelled" in outcomes else "success"
 
     def ended_ms(self, authority: Authority) -> int | None:
-        """The end of the run, by the wall clocks of the peers that ended it (Unix milliseconds); None while it runs."""
+        """Return when the run ended (Unix milliseconds, by the clocks of the peers that ended it), or None."""
         if self._outcome is not None:
             return self._outcome.ended_ms
         if self.submission is None or self.status(authority) in ("queued", "running"):
             return None
         dones = [done for task in self.specs if (done := self.view(task, authority).done) is not None]
-        ends = [done.header.time_ms for done in dones] or [header.time_ms for header, _ in self.cancels.values()]
-        return max(ends, default=self.submission.header.time_ms)
+        end_times = [done.header.time_ms for done in dones] or [header.time_ms for header, _ in self.cancels.values()]
+        return max(end_times, default=self.submission.header.time_ms)
 
     def has_ended(self, authority: Authority) -> bool:
-        """Has it a result?"""
+        """Return whether the run is neither queued nor running."""
         return self.status(authority) not in ("queued", "running")
 
     def need_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, NeedResult]:
-        """The `needs` context of a task: by job key, the worst result of its tasks and the outputs of all."""
+        """Return the `needs` context of a task: for each job, the worst result and the merged outputs of its tasks."""
         jobs = dict.fromkeys(self.specs[need].job for need in self._graph.needs[spec.id])
         return {job: self._job_result(job, authority) for job in jobs}
 
@@ -279,23 +286,23 @@ class Run(RunRecords):
         dones = [view.done for view in views if view.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
         result = matrix_result({outcome(view) for view in views}, [done.op.outputs for done in dones])
-        kept = kept_outputs(result.outputs, dones)
-        return replace(result, kept=kept) if kept else result
+        long_outputs = kept_outputs(result.outputs, dones)
+        return replace(result, kept=long_outputs) if long_outputs else result
 
     def ancestor_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Status]:
-        """The result of every job that the task depends on, directly or not."""
+        """Return the result of every job that the task depends on, directly or indirectly."""
         jobs = self._graph.ancestors(spec.id)
         return {job: self._job_result(job, authority).result for job in jobs}
 
     def consumed(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Cid]:
-        """The events of the results that a claim made now would read."""
+        """Return the events of the results that a claim made now would consume."""
         dones = {need: self.view(need, authority).done for need in self._graph.needs[spec.id]}
         return {need: done.header.cid for need, done in dones.items() if done is not None}
 
     def artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
-        """The files that the accepted results keep for others, of failed jobs too; of one name the newest."""
-        standings = [self.standing(task, authority) for task in self._makers if task in self.specs]
-        dones = [standing.done for standing in standings if standing.done is not None]
+        """Return the newest artifact of each name from the accepted results, including those of failed jobs."""
+        task_states = [self.standing(task, authority) for task in self._makers if task in self.specs]
+        dones = [task_state.done for task_state in task_states if task_state.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
         latest = {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
         return tuple(replace(artifact, created_ms=ended_ms) for artifact, ended_ms in latest.values())
@@ -303,12 +310,15 @@ class Run(RunRecords):
 
 @lru_cache(maxsize=1024)
 def _shared(authors: frozenset[PeerId]) -> frozenset[PeerId]:
-    """Returns one object for equal sets: a few members write most runs."""
+    """Return one shared object for equal sets. This saves memory, because a few members write most runs."""
     return authors
 
 
 def may_cancel(peer: PeerId, task: str, authority: Authority) -> bool:
-    """May a member cancel a run, or with `task` that task? Workers may cancel tasks, as they could end them."""
+    """Return whether a member has the role to cancel a run or, if `task` is set, that task.
+
+    The `work` role suffices for a task, because such a member could end the task anyway.
+    """
     return authority.may(peer, "submit") or (bool(task) and authority.may(peer, "work"))
 
 
@@ -317,7 +327,7 @@ def _counts_in_matrix(view: TaskView) -> tuple[bool, bool]:
 
 
 def _goes_on(view: TaskView) -> bool:
-    """Does a task keep its dependents waiting? One that was cancelled may still clean up, and give outputs."""
+    """Return whether a task blocks its dependents. A cancelled task may still be cleaning up and produce outputs."""
     return view.status is None or view.standing.phase == "claimed"
 
 
@@ -326,5 +336,5 @@ def _counts_for_dependents(view: TaskView) -> tuple[Status | None, bool]:
 
 
 def outcome(view: TaskView) -> Status | None:
-    """The status as dependents and the run see it: `continue-on-error` turns a failure into a success."""
+    """Return the status as dependents and the run see it: `continue-on-error` turns a failure into a success."""
     return "success" if view.status == "failure" and view.spec.continue_on_error else view.status

@@ -1,40 +1,40 @@
-"""The numbers by which GitHub Actions files and people name runs: `github.run_id` and `github.run_number`.
+"""Numeric identifiers of runs: `github.run_id` and `github.run_number`.
 
-Both are derived or agreed on when a run is submitted, so that each member sees the same ones.
+Both are fixed when a run is submitted, so all members see the same values.
 """
 
 import hashlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-if TYPE_CHECKING:  # a run on this machine alone has only a number
+if TYPE_CHECKING:  # standalone runs need only the number
     from coterie_protocols.scheduling.run import Run
 
 _BELOW: Final = 10**15
-"""Expressions print larger numbers with an exponent."""
+"""Expressions format larger numbers with an exponent."""
 _BYTES: Final = 16
 
 
 def numeric_id(run: str) -> int:
-    """The id of a run as a number, as `github.run_id` has it. Ids of runs without a coterie are numbers already."""
+    """Return the `github.run_id` of a run. The ids of standalone runs are already numeric."""
     if run.isascii() and run.isdecimal():
         return int(run)
     return int.from_bytes(hashlib.sha256(run.encode()).digest()[:_BYTES]) % _BELOW
 
 
 def runs_named(name: str, runs: "Iterable[Run]") -> "list[Run]":
-    """The runs whose ids begin so, or the one with that number."""
+    """Return the runs whose ids start with `name` or, if there are none, the run with that numeric id."""
     runs = tuple(runs)
-    found = [run for run in runs if run.id.startswith(name)] if name else []
-    if found or not (name.isascii() and name.isdecimal()):
-        return found
+    matches = [run for run in runs if run.id.startswith(name)] if name else []
+    if matches or not (name.isascii() and name.isdecimal()):
+        return matches
     return [run for run in runs if numeric_id(run.id) == int(name)]
 
 
-def next_number(repository: str, file: str, runs: "Iterable[Run]", forgotten: int = 0) -> int:
-    """The number of the next run of a workflow: one more than there were, reruns not counted, `forgotten` ones too.
+def next_number(repository: str, file: str, runs: "Iterable[Run]", pruned: int = 0) -> int:
+    """Return the number of a workflow's next run: one more than its runs so far, including pruned ones but not reruns.
 
-    `runs` are those in the past of the submission. Members that are cut off from each other may give a number twice.
+    `runs` are the runs known at submission time. Partitioned members may assign the same number twice.
     """
     origins = (run.origin for run in runs if run.origin is not None)
-    return 1 + forgotten + sum(origin.file == (repository, file) and origin.rerun is None for origin in origins)
+    return 1 + pruned + sum(origin.file == (repository, file) and origin.rerun is None for origin in origins)

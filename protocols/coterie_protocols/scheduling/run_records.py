@@ -1,4 +1,4 @@
-"""Collects what events say of one run: its submission, and the claims, results and cancels of its tasks."""
+"""Collects the ops about one run: its submission, and the claims, results and cancels of its tasks."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
@@ -42,13 +42,13 @@ _ID_CHARS: Final = 26
 
 
 def run_id(submit_event: Cid, index: int) -> RunId:
-    """The id of the run that op `index` of an event submits: 130 bits of SHA-256 in base32."""
+    """Return the id of the run that op `index` of an event submits: 130 bits of a SHA-256 hash, in base32."""
     digest = hashlib.sha256(f"{submit_event}/{index}".encode()).digest()
     return RunId(base32(digest)[:_ID_CHARS])
 
 
 def run_of(event: Event, index: int) -> RunId | None:
-    """The run that op `index` of an event submits or speaks of."""
+    """Return the id of the run that op `index` of an event submits or refers to."""
     op = event.ops[index]
     if isinstance(op, Submit):
         return run_id(event.cid, index)
@@ -57,97 +57,98 @@ def run_of(event: Event, index: int) -> RunId | None:
 
 @dataclass(frozen=True, slots=True)
 class SubmitRecord:
-    """The op that asked for the run, and the event that carried it."""
+    """The `submit` op of a run, and the header of its event."""
 
     header: Header
     op: Submit
 
 
 class Past(Protocol):
-    """Knows the events that an event follows from."""
+    """The ancestry relation between events."""
 
     def is_ancestor(self, older: Cid, newer: Header) -> bool:
-        """Is `older` in the causal past of `newer`?"""
+        """Return whether `older` is in the causal past of `newer`."""
         ...
 
 
 class RunRecords(DroppableRecords):
-    """All that events say of one run, whether it counts or not; known from the first op that names the run."""
+    """All ops about one run, effective or not. It is created by the first op that refers to the run."""
 
-    def __init__(self, id: RunId, read: "Callable[[RunRecords], None]") -> None:
-        """`read` has all events about the run taken again, once somebody asks for what was dropped."""
+    def __init__(self, id: RunId, reload: "Callable[[RunRecords], None]") -> None:
+        """`reload` must apply all events of the run again. It is called on the first access to an evicted attribute."""
         self.id = id
         self.origin: Origin | None = None
         self.has_cancels = False
         self.has_rivals = False
-        """Did several peers claim one attempt of a task?"""
+        """Whether several peers have claimed the same attempt of a task."""
         self.newest: Cid | None = None
-        """The event about the run that came last."""
+        """The most recently received event about the run."""
         self.least_lamport = SEQ_MAX
         """The least Lamport time of an event about the run."""
         self.heard_ms: int | None = None
-        """When another member than the submitter first knew of it, by the clock of that one (Unix milliseconds)."""
-        super().__init__(read)
+        """When a member other than the submitter first saw the run (Unix milliseconds, by that member's clock)."""
+        super().__init__(reload)
 
     def _begin(self) -> None:
-        """Begins without any records."""
         self.submission: SubmitRecord | None = None
         self.cancels: dict[tuple[Cid, str], tuple[Header, Cancel]] = {}
         self.groups: frozenset[str] = frozenset()
-        """The concurrency groups that it or its tasks name."""
+        """The concurrency groups that the run or its tasks name."""
         self._records: dict[str, TaskRecord] = {}
         self._graph = NO_TASKS
         self.deferred: tuple[str, ...] = ()
-        """The submitted tasks whose place is taken by cells."""
+        """The submitted tasks that are to be replaced by matrix combinations."""
         self.places: dict[str, TaskSpec] = {}
-        """The submitted task in whose place each cell stands."""
+        """For each matrix combination, the submitted task that it replaces."""
         self._known_cells: dict[str, tuple[TaskSpec, ...]] = {}
         self._refused: dict[str, str] = {}
-        self._makers: set[str] = set()  # tasks with results that name artifacts
+        self._makers: set[str] = set()  # tasks whose results list artifacts
         self._head = b""
         self._standings: dict[str, TaskStanding] = {}
-        self._began: tuple[tuple[int, Cid] | None] | tuple[()] = ()  # empty until it is worked out
+        self._began: tuple[tuple[int, Cid] | None] | tuple[()] = ()  # empty until computed
 
     def authors(self) -> frozenset[PeerId]:
-        """The members that wrote of the run."""
+        """Return the authors of all events about the run."""
         return frozenset(header.author for header in self._headers())
 
-    def is_below(self, cut: Cut) -> bool:
-        """Was the run submitted below the cut?"""
-        return self.origin is not None and self.origin.seq > 1 and cut.reaches(self.origin.submitter, self.origin.seq)
+    def is_below(self, horizon: Cut) -> bool:
+        """Return whether the run was submitted below the pruning horizon."""
+        return (
+            self.origin is not None and self.origin.seq > 1 and horizon.reaches(self.origin.submitter, self.origin.seq)
+        )
 
     def take_again(self, clock: Past, *, but: Callable[[Header], bool] = lambda _: False) -> bool:
-        """Takes again what events say of the run, but for some of them. Returns whether anything is left."""
-        said: list[tuple[Header, Op]] = [(header, op) for header, op in self.cancels.values()]
+        """Rebuild the records from their ops, skipping events that match `exclude`. Return whether any ops remain."""
+        ops: list[tuple[Header, Op]] = [(header, op) for header, op in self.cancels.values()]
         for record in self._records.values():
-            said += [(claim.header, claim.op) for claim in record.claims.values()]
-            said += [(done.header, done.op) for done in record.dones.values()]
-            said += [*record.releases.values(), *record.expands.values()]
+            ops += [(claim.header, claim.op) for claim in record.claims.values()]
+            ops += [(done.header, done.op) for done in record.dones.values()]
+            ops += [*record.releases.values(), *record.expands.values()]
         submission = self.submission
         self._begin()
         self.has_cancels = self.has_rivals = False
         if submission is not None:
             self.submit(submission)
-        for header, op in sorted(said, key=lambda each: (each[0].lamport, each[0].cid)):
+        for header, op in sorted(ops, key=lambda item: (item[0].lamport, item[0].cid)):
             if not but(header):
                 self.take(header, 0, op, clock)
         self.forget_all()
         return submission is not None or bool(self._records or self.cancels)
 
     def times_ms(self) -> Iterator[int]:
-        """The times of all events about the run but its submission, by their authors' clocks."""
-        own = None if self.submission is None else self.submission.header.cid
-        return (header.time_ms for header in self._headers() if header.cid != own)
+        """Return the time of each event about the run except its submission, by the authors' clocks."""
+        submit_cid = None if self.submission is None else self.submission.header.cid
+        return (header.time_ms for header in self._headers() if header.cid != submit_cid)
 
     def events(self) -> list[Cid]:
-        """The events about the run, parents first."""
+        """Return the events about the run, parents first."""
         return self._events() if self.is_loaded else self.stored_events()
 
     def _events(self) -> list[Cid]:
         return [cid for _, cid in sorted({(header.lamport, header.cid) for header in self._headers()})]
 
     def _headers(self) -> Iterator[Header]:
-        """The headers of all events about the run, some more than once."""
+        """Yield the headers of all events about the run, possibly with duplicates."""
         if self.submission is not None:
             yield self.submission.header
         yield from (header for header, _ in self.cancels.values())
@@ -157,7 +158,7 @@ class RunRecords(DroppableRecords):
             yield from (header for header, _ in (*record.releases.values(), *record.expands.values()))
 
     def take(self, header: Header, index: int, op: Op, clock: Past) -> None:
-        """Takes op `index` of an event, if it is about this run."""
+        """Apply op `index` of an event, if it refers to this run."""
         match op:
             case Submit() if run_id(header.cid, index) == self.id:
                 self.submit(SubmitRecord(header, op))
@@ -175,83 +176,85 @@ class RunRecords(DroppableRecords):
                 pass
 
     def submit(self, submission: SubmitRecord) -> None:
-        """Takes the submission, and ranks claims that came before it, as those of a lying peer may."""
+        """Record the submission, and rank any claims that preceded it, which a malicious peer can cause."""
         self.submission = submission
         self.origin = self.origin or origin_of(submission.header, submission.op)
         self._head = head_of(submission.header.parents)
         self.deferred = tuple(task.id for task in submission.op.tasks if task.deferred)
         self._place(TaskGraph(submission.op.tasks, {}))
         for task, record in self._records.items():
-            for cid, early in record.claims.items():
-                record.claims[cid] = new_claim(early.header, early.op, self.combined(task, early.op.attempt))
+            for cid, claim in record.claims.items():
+                record.claims[cid] = new_claim(claim.header, claim.op, self.combined(task, claim.op.attempt))
         self.forget_all()
 
     def claim(self, header: Header, op: Claim, clock: Past) -> None:
-        """Takes a claim, with the claims of the same attempt that are in its causal past."""
+        """Record a claim, along with the claims for the same attempt that are in its causal past."""
         record = self._record(op.task)
-        rivals = [c for c in record.claims.values() if c.op.attempt == op.attempt]
-        self.has_rivals |= bool(rivals)
-        known = tuple(rival.cid for rival in rivals if clock.is_ancestor(rival.cid, header))
-        if known:
-            record.rivals[header.cid] = known
-        for rival in rivals:  # only where others forgot what lies between them does one come before what it follows
-            if header.lamport < rival.header.lamport and clock.is_ancestor(header.cid, rival.header):
-                record.rivals[rival.cid] = (*record.rivals.get(rival.cid, ()), header.cid)
+        competitors = [claim for claim in record.claims.values() if claim.op.attempt == op.attempt]
+        self.has_rivals |= bool(competitors)
+        ancestors = tuple(competitor.cid for competitor in competitors if clock.is_ancestor(competitor.cid, header))
+        if ancestors:
+            record.rivals[header.cid] = ancestors
+        for competitor in competitors:  # after pruning, a claim can arrive before one that is in its causal past
+            if header.lamport < competitor.header.lamport and clock.is_ancestor(header.cid, competitor.header):
+                record.rivals[competitor.cid] = (*record.rivals.get(competitor.cid, ()), header.cid)
         record.claims[header.cid] = new_claim(header, op, self.combined(op.task, op.attempt))
         self._forget(op.task)
 
     def release(self, header: Header, op: Release) -> None:
-        """Takes a release."""
         self._record(op.task).releases[header.cid] = (header, op)
         self._forget(op.task)
 
     def done(self, header: Header, op: Done) -> None:
-        """Takes a result."""
         self._record(op.task).dones[header.cid] = DoneRecord(header, op)
         if op.artifacts:
             self._makers.add(op.task)
         self._forget(op.task)
 
     def expand(self, header: Header, op: Expand) -> None:
-        """Takes the cells of a deferred task; `place_cells` gives them their places."""
+        """Record the matrix combinations of a deferred task. `expand_deferred_tasks` adds them to the task graph."""
         self._record(op.task).expands[header.cid] = (header, op)
         self._forget(op.task)
 
     def place_cells(self, authority: Authority) -> bool:
-        """Puts cells in the place of deferred tasks, as the accepted results say. Returns whether anything changed."""
+        """Replace deferred tasks with the combinations of their accepted results. Return whether anything changed."""
         if not self.deferred or self.submission is None:
             return False
-        known = {task: self.cells(task, authority) for task in self.deferred}
-        if known == self._known_cells:
+        combinations = {task: self.cells(task, authority) for task in self.deferred}
+        if combinations == self._known_cells:
             return False
-        self._known_cells = known
-        placed = place_cells(self.submission.op.tasks, known)
-        self._refused = placed.refused
+        self._known_cells = combinations
+        expanded = place_cells(self.submission.op.tasks, combinations)
+        self._refused = expanded.refused
         submitted = {task.id: task for task in self.submission.op.tasks}
-        self.places = {cell: submitted[task] for task, cells in placed.cells.items() for cell in cells}
-        self._place(TaskGraph(placed.tasks, placed.cells))
+        self.places = {
+            combination_id: submitted[task]
+            for task, combination_ids in expanded.cells.items()
+            for combination_id in combination_ids
+        }
+        self._place(TaskGraph(expanded.tasks, expanded.cells))
         self.forget_all()
         return True
 
     def _place(self, graph: TaskGraph) -> None:
-        own = self.submission.op.group if self.submission is not None else None
-        groups = (own, *(spec.group for spec in graph.specs.values()))
+        run_group = self.submission.op.group if self.submission is not None else None
+        groups = (run_group, *(spec.group for spec in graph.specs.values()))
         self._graph, self.groups = graph, frozenset(group.name for group in groups if group is not None)
 
     def cells(self, task: str, authority: Authority) -> tuple[TaskSpec, ...]:
-        """The cells that the accepted result of a deferred task puts in its place; none for any other task."""
+        """Return the matrix combinations of a deferred task's accepted result. Empty for any other task."""
         done = self.standing(task, authority).done
         if done is None or done.op.status != "success":
             return ()
-        said = {
+        expansions = {
             cid: op.tasks
             for cid, (header, op) in self._records[task].expands.items()
             if op.claim == done.op.claim and header.author == done.header.author and authority.allows(header, "work")
         }
-        return said[min(said)] if said else ()
+        return expansions[min(expansions)] if expansions else ()
 
     def cancel(self, header: Header, op: Cancel) -> None:
-        """Takes a cancel, whether it counts or not."""
+        """Record a cancel, whether or not it is effective."""
         self.has_cancels = True
         self.cancels[header.cid, op.task] = (header, op)
         self.forget_all()
@@ -265,7 +268,7 @@ class RunRecords(DroppableRecords):
         self._standings.pop(task, None)
 
     def forget_all(self) -> None:
-        """Drops all derived values, after the submission, a cancel or the authority changed."""
+        """Discard all derived values after the submission, a cancel or the authority has changed."""
         self._digest = self._outcome = None
         if self.is_loaded:
             self._began = ()
@@ -273,33 +276,33 @@ class RunRecords(DroppableRecords):
 
     @property
     def specs(self) -> Mapping[str, TaskSpec]:
-        """The tasks by id, in an order in which needs come first."""
+        """The tasks by id, in topological order."""
         return self._graph.specs
 
     def needs(self, task: str) -> tuple[str, ...]:
-        """The tasks that this one waits for."""
+        """Return the tasks that `task` depends on."""
         return self._graph.needs[task]
 
     def dependents(self, task: str) -> tuple[str, ...]:
-        """The tasks that wait for this one."""
+        """Return the tasks that depend on `task`."""
         return self._graph.dependents(task)
 
     def is_awaited(self, task: str) -> bool:
-        """Does another task or a group wait until the task's last claim is released?"""
+        """Return whether another task or a concurrency group waits for the task's last claim to be released."""
         return bool(self.groups or self._graph.dependents(task))
 
     def combined(self, task: str, attempt: int) -> bytes:
-        """The hash that ranks peers for one attempt (`assignment.combined`)."""
+        """Return the hash that ranks peers for one attempt (see `assignment.combine_hashes`)."""
         canonical: dict[str, Value] = {"run": self.id, "task": task}
         return combined(self._head, task_hash(canonical), attempt)
 
     def standing(self, task: str, authority: Authority) -> TaskStanding:
-        """The phase of a task by its own records."""
-        known = self._standings.get(task)
-        if known is None:
-            known = self._resolve(task, authority)
-            self._standings[task] = known
-        return known
+        """Return the state of a task based only on its own records."""
+        task_state = self._standings.get(task)
+        if task_state is None:
+            task_state = self._resolve(task, authority)
+            self._standings[task] = task_state
+        return task_state
 
     def _resolve(self, task: str, authority: Authority) -> TaskStanding:
         record = self._records.get(task)
@@ -307,68 +310,70 @@ class RunRecords(DroppableRecords):
             return OPEN
         if self.submission is None:
             return resolve(record, 0, authority)
-        asked = self.submission.op
-        return resolve(record, asked.retries, authority, once=asked.care == "at-most-once")
+        submit = self.submission.op
+        return resolve(record, submit.retries, authority, once=submit.care == "at-most-once")
 
     def began(self, authority: Authority, task: str = "") -> tuple[int, Cid] | None:
-        """The (Lamport time, event) of the first claim in the run, or with `task` of that task.
+        """Return (Lamport time, event) of the first claim in the run or, if `task` is set, of that task.
 
-        Released claims do not count.
+        Released claims are ignored.
         """
         if task:
             return self.standing(task, authority).began
         if not self._began:
-            standings = (self.standing(each, authority) for each in self.specs)
-            self._began = (min((began for each in standings if (began := each.began)), default=None),)
+            task_states = (self.standing(item, authority) for item in self.specs)
+            self._began = (min((first_claim for item in task_states if (first_claim := item.began)), default=None),)
         return self._began[0]
 
     def claims(self, task: str) -> tuple[ClaimRecord, ...]:
-        """Every claim of a task, valid or not."""
+        """Return every claim of a task, valid or not."""
         record = self._records.get(task)
         return () if record is None else tuple(record.claims.values())
 
     def setback(self, task: str, authority: Authority) -> tuple[Header, str] | None:
-        """The newest event by which an attempt came to nothing, and why: it was given up, or failed."""
+        """Return the newest event by which an attempt was released or failed, and the reason."""
         record = self._records.get(task)
         if record is None:
             return None
-        given_up = [(header, op.reason) for header, op in record.releases.values()]
+        released = [(header, op.reason) for header, op in record.releases.values()]
         failed = [(done.header, done.op.reason) for done in record.dones.values() if done.op.status == "failure"]
-        said = [each for each in (*given_up, *failed) if authority.allows(each[0], "work")]
-        return max(said, key=lambda each: (each[0].lamport, each[0].cid), default=None)
+        authorized = [item for item in (*released, *failed) if authority.allows(item[0], "work")]
+        return max(authorized, key=lambda item: (item[0].lamport, item[0].cid), default=None)
 
     def stops(self, task: str, authority: Authority) -> list[Header]:
-        """The events by which members say that their daemon was killed while it ran the task, oldest first."""
+        """Return the events in which members report that their daemon was killed while running the task, oldest
+        first.
+        """
         record = self._records.get(task)
         releases = () if record is None else record.releases.values()
-        said = [(header, op.claim) for header, op in releases if op.stopped and authority.allows(header, "work")]
-        claims = {claim.cid: claim.author for claim in self.claims(task)} if said else {}
-        headers = [header for header, claim in said if claims.get(claim) == header.author]
+        reports = [(header, op.claim) for header, op in releases if op.stopped and authority.allows(header, "work")]
+        claims = {claim.cid: claim.author for claim in self.claims(task)} if reports else {}
+        headers = [header for header, claim in reports if claims.get(claim) == header.author]
         return sorted(headers, key=lambda header: (header.lamport, header.cid))
 
     def is_released(self, claim: ClaimRecord, authority: Authority) -> bool:
-        """Did the author of a claim give it up?"""
+        """Return whether the author of a claim has released it."""
         return is_released(self._records[claim.op.task], claim, authority)
 
     @property
     def is_plain(self) -> bool:
-        """Can an event about one task change only that task and its dependents?"""
-        occasion = self.submission is not None and self.submission.op.occasion is not None
-        return not (self.deferred or self.groups or self.cancels or occasion)
+        """Whether an event about one task can affect only that task and its dependents."""
+        has_trigger_key = self.submission is not None and self.submission.op.occasion is not None
+        return not (self.deferred or self.groups or self.cancels or has_trigger_key)
 
     def is_valid(self, authority: Authority) -> bool:
-        """Was it submitted by a member that may submit?"""
+        """Return whether the run was submitted by a member with the `submit` role."""
         if self._outcome is not None:
             return self._outcome.is_valid
         return self.submission is not None and authority.allows(self.submission.header, "submit")
 
     def digest(self, authority: Authority) -> bytes:
-        """SHA-256 over all events about the run, and over the standings of its tasks."""
+        """Return the SHA-256 hash of all events about the run and the states of its tasks."""
         if self._digest is None:
             tasks: dict[str, Value] = {}
             for task, record in self._records.items():
-                known = task in self.specs
-                tasks[task] = digest_value(record, self.standing(task, authority) if known else None)
+                is_in_run = task in self.specs
+                tasks[task] = digest_value(record, self.standing(task, authority) if is_in_run else None)
             submitted = self.submission.header.cid if self.submission else None
             value: list[Value] = [self.id, submitted, tasks, sorted({cid for cid, _ in self.cancels})]
             self._digest = hashlib.sha256(encode(value)).digest()

@@ -1,4 +1,4 @@
-"""The part of each run that stays in memory, so that a look at all of them reads no records."""
+"""The part of each run that always stays in memory, so that listing runs does not reload their records."""
 
 import sys
 from dataclasses import dataclass
@@ -12,10 +12,10 @@ from coterie_protocols.identity import PeerId
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The facts of a submission that are asked of all runs at once, so that no records have to be read for it.
+    """The fields of a submission that are needed for queries over all runs.
 
-    `labels` are those of a task for workers (`workers.py`). `file` names the workflow as its runs are numbered: by
-    repository and path. `seq` is the number of the event that submitted it.
+    `labels` is set only for worker tasks (see `workers.py`). `file` is the repository and path by which the workflow's
+    runs are numbered. `seq` is the sequence number of the submitting event.
     """
 
     submitter: PeerId
@@ -35,9 +35,9 @@ RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The end of a run, and `authors`, all who wrote of it. It holds as long as their rights do.
+    """The outcome of a finished run. It stays valid until the roles of one of its `authors` change.
 
-    It is not over while there are claims that nobody gave up, though nobody may run them any more.
+    `is_over` is false while a task is still claimed, even though the task may no longer be executed.
     """
 
     status: RunStatus
@@ -48,7 +48,6 @@ class Outcome:
 
 
 def origin_of(header: Header, op: Submit) -> Origin:
-    """The origin of the run that an op submits."""
     labels = tuple(map(sys.intern, op.tasks[0].labels)) if op.event == "task" else ()
     submitter, facts = PeerId(sys.intern(header.author)), op.facts or RunFacts()
     file = _shared((facts.repository, facts.workflow))
@@ -58,5 +57,5 @@ def origin_of(header: Header, op: Submit) -> Origin:
 
 @lru_cache(maxsize=1024)
 def _shared(file: tuple[str, str]) -> tuple[str, str]:
-    """Returns one object for equal names."""
+    """Return one shared object for equal tuples, to save memory."""
     return file

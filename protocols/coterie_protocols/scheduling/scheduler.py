@@ -1,8 +1,10 @@
-"""Decides which tasks this peer claims, starts and stops, from the state and the sightings.
+"""Decides which tasks this peer claims, starts and stops, based on the replicated state and the status of other peers.
 
-The nearest candidate claims at once, and rank r waits r times `stagger_s`. Peers that are believed dead or full are
-skipped in the waiting, never barred. A claim stands while its holder gives signs of life: the holder's own lease ends
-before any observer's patience does, with no synchronised clocks. The result of a task is the state's to tell, not ours.
+The nearest candidate claims immediately, and the candidate at rank r waits r times `stagger_s`. Peers that appear to be
+offline or full are not waited for, but may still claim.
+
+A claim stays valid while its holder sends heartbeats. The holder's own lease expires before any observer's timeout,
+without synchronized clocks. The result of a task is determined by the replicated state, not by the scheduler.
 """
 
 from collections.abc import Iterable, Iterator
@@ -32,7 +34,7 @@ from coterie_protocols.stimuli import TaskEnded
 
 @dataclass(slots=True)
 class Scheduler:
-    """The decisions of the peer `me`: `consider` follows new events, and `decide` the time."""
+    """The scheduler of the local peer `me`. `consider` reacts to new events, and `decide` to the passage of time."""
 
     me: PeerId
     settings: SchedulerSettings
@@ -47,7 +49,7 @@ class Scheduler:
     open_tasks: OpenTasks = field(init=False)
     claimer: Claimer = field(init=False)
     killed_during: set[Cid] = field(default_factory=set[Cid])
-    """The claims of this peer whose tasks ran when its last daemon was killed, as far as others do not know it yet."""
+    """The claims whose tasks were running when the previous daemon was killed, and that have not been reported yet."""
 
     def __post_init__(self) -> None:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
@@ -62,10 +64,10 @@ class Scheduler:
             self.candidates, self.held, self.leases, results, self.member_limits, self.open_tasks, workers
         )
 
-    # -- what changed ---------------------------------------------------------------------------------------------
+    # -- state changes --------------------------------------------------------------------------------------------
 
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
-        """Looks at what may have changed; returns the ops to publish and the tasks to start or stop."""
+        """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
         affected = self._affected(touched, effects)
         groups = sorted({name for run, _ in affected.values() for name in run.groups})
@@ -78,28 +80,28 @@ class Scheduler:
 
     def _affected(self, touched: Iterable[Touched], effects: list[Effect]) -> dict[TaskKey, tuple[Run, str]]:
         affected: dict[TaskKey, tuple[Run, str]] = {}
-        for id, task in sorted(touched, key=lambda each: (each[0], each[1] or "")):
+        for id, task in sorted(touched, key=lambda item: (item[0], item[1] or "")):
             run = self.state.run(id)
             if run is None or self.state.is_past(run):
                 self._forget_run(id, effects)
                 continue
             if task is None and run.deferred:
                 self._forget_replaced(run, effects)
-            for each in run.specs if task is None else {task} & run.specs.keys():
-                affected[(id, each)] = (run, each)
+            for item in run.specs if task is None else {task} & run.specs.keys():
+                affected[(id, item)] = (run, item)
         return affected
 
     def _forget_run(self, id: RunId, effects: list[Effect]) -> None:
-        """Forgets a run that is not known yet, or whose submitter is no member."""
-        self._forget({key for key in self._keys() if key[0] == id}, "the run is void", effects)
+        """Stop tracking a run whose submission is unknown, unauthorized or pruned."""
+        self._forget({key for key in self._keys() if key[0] == id}, "the run is no longer valid", effects)
 
     def _forget_replaced(self, run: Run, effects: list[Effect]) -> None:
-        """Forgets tasks whose place was taken by matrix cells."""
-        gone = {key for key in self._keys() if key[0] == run.id and key[1] not in run.specs}
-        self._forget(gone, "other jobs took its place", effects)
+        """Stop tracking the tasks that were replaced by matrix combinations."""
+        replaced = {key for key in self._keys() if key[0] == run.id and key[1] not in run.specs}
+        self._forget(replaced, "the task was replaced by its matrix combinations", effects)
 
     def watched(self) -> frozenset[RunId]:
-        """The runs of which this peer waits for a task. New events of these are considered at once."""
+        """Return the runs with a task that this peer is tracking. New events about them are processed immediately."""
         return frozenset(run for run, _ in self._keys())
 
     def _keys(self) -> Iterator[TaskKey]:
@@ -120,46 +122,48 @@ class Scheduler:
         key = (run.id, task)
         view = run.view(task, self.state.authority)
         if reports := self._reports(run, view):
-            ops += reports  # and once they are written, the task is considered again
+            ops += reports  # the task is considered again after they are written
             return
-        # A void run gets no results: they could make it count.
-        why: Stop = "lost" if view.status != "cancelled" else "released" if run.void else "cancelled"
-        self._stop_others(key, view, why, effects)
+        # An invalidated run must not get results, because they could make it win its trigger key.
+        stop_kind: Stop = "lost" if view.status != "cancelled" else "released" if run.void else "cancelled"
+        self._stop_others(key, view, stop_kind, effects)
         claim = view.standing.claim if view.standing.phase == "claimed" else None
-        wait = self.state.groups.wait(run, view.spec, self.state.authority) if run.groups else ""
+        wait_reason = self.state.groups.wait(run, view.spec, self.state.authority) if run.groups else ""
         if view.status is not None:
             self.claimer.forget(key, run)
             self._leave(key, run, claim, now, ops)
         elif claim is not None:
             self._claimed(key, run, claim, now, ops)
-            self._yield(claim.cid, wait, effects)
-        elif view.ready and not wait:
+            self._yield(claim.cid, wait_reason, effects)
+        elif view.ready and not wait_reason:
             self.leases.drop(key)
             self.claimer.open(key, run, view, now)
-            if looks_first(run, view, self.me, self.state.authority) and (own := self.claimer.claim_at_once(key)):
-                ops.append(own)
+            if looks_first(run, view, self.me, self.state.authority) and (own_claim := self.claimer.claim_at_once(key)):
+                ops.append(own_claim)
         else:
             self._close(key)
 
     def _reports(self, run: Run, view: TaskView) -> list[Op]:
-        """Reports that the last daemon was killed while it ran the task, even if others have gone on with it."""
+        """Report that the previous daemon was killed while running the task, even if another peer has taken it over."""
         if not self.killed_during or self.candidates.has_twin or view.status is not None:
             return []
         claims = [claim for claim in run.claims(view.spec.id) if claim.cid in self.killed_during]
         self.killed_during.difference_update(claim.cid for claim in claims)
         return [report(claim) for claim in claims if not run.is_released(claim, self.state.authority)]
 
-    def _stop_others(self, key: TaskKey, view: TaskView, why: Stop, effects: list[Effect]) -> None:
-        standing = view.standing
-        mine = standing.claim.cid if standing.claim and standing.phase == "claimed" and view.status is None else None
+    def _stop_others(self, key: TaskKey, view: TaskView, stop_kind: Stop, effects: list[Effect]) -> None:
+        task_state = view.standing
+        holding_cid = (
+            task_state.claim.cid if task_state.claim and task_state.phase == "claimed" and view.status is None else None
+        )
         for cid, held in self.held.items():
-            if held.key == key and cid != mine and held.stop is None:
-                self.held.stop(cid, why, view.reason or "another member's claim counts", effects)
+            if held.key == key and cid != holding_cid and held.stop is None:
+                self.held.stop(cid, stop_kind, view.reason or "another member's claim won", effects)
 
     def _leave(self, key: TaskKey, run: Run, claim: ClaimRecord | None, now: float, ops: list[Op]) -> None:
-        """Handles a task that has ended or was cancelled.
+        """Handle a task that has finished or was cancelled.
 
-        Its groups and dependents wait until its last claim is released.
+        Its concurrency groups and dependents wait until its last claim is released.
         """
         if claim is None or not run.is_awaited(key[1]):
             self._close(key)
@@ -168,13 +172,13 @@ class Scheduler:
         else:
             self._close(key)
             if claim.cid not in self.held:
-                ops.append(Release(key[0], key[1], claim.op.attempt, claim.cid, "nobody runs it any more"))
+                ops.append(Release(key[0], key[1], claim.op.attempt, claim.cid, "the task is no longer running"))
 
-    def _yield(self, claim: Cid, wait: str, effects: list[Effect]) -> None:
-        """Releases a claim that has not started, if another run or task holds its concurrency group."""
+    def _yield(self, claim: Cid, wait_reason: str, effects: list[Effect]) -> None:
+        """Release a claim whose task has not started if another run or task holds its concurrency group."""
         held = self.held.get(claim)
-        if wait and held is not None and held.start_at is not None and held.stop is None:
-            self.held.stop(claim, "released", wait, effects)
+        if wait_reason and held is not None and held.start_at is not None and held.stop is None:
+            self.held.stop(claim, "released", wait_reason, effects)
 
     def _close(self, key: TaskKey) -> None:
         self.claimer.close(key)
@@ -193,7 +197,7 @@ class Scheduler:
             ops += give_back(run, claim, "the peer was restarted")
 
     def _is_of_twin(self, claim: ClaimRecord) -> bool:
-        """Does another daemon with our key run the task?"""
+        """Return whether another daemon with our key holds the claim."""
         return self.candidates.has_twin and claim.cid not in self.held
 
     def _observe(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
@@ -203,10 +207,10 @@ class Scheduler:
         self._close(key)
         self.leases.begin(key, claim, now)
 
-    # -- what is due ----------------------------------------------------------------------------------------------
+    # -- timers ---------------------------------------------------------------------------------------------------
 
     def decide(self, now: float) -> tuple[list[Op], list[Effect]]:
-        """Does what time has made due: expired leases, settled claims, and new claims while slots are free."""
+        """Start settled claims, expire leases, and claim due tasks while there are free slots."""
         effects: list[Effect] = []
         ops = self.held.start_settled(now, effects)
         self.held.expire(now, effects)
@@ -214,11 +218,11 @@ class Scheduler:
         return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
 
     def name_of(self, peer: PeerId) -> str:
-        """The name of a member: as it announced it, or noted it later, or as its entry has it."""
+        """Return a member's latest known name, from its announcement, its name note or its entry."""
         if peer == self.me:
             return self.name
-        announcement, noted = self.presence.sighting(peer).announcement, self.state.noted_name(peer)
-        if announcement is None or (noted is not None and noted.time_ms >= announcement.boot_ms):
+        announcement, name_note = self.presence.sighting(peer).announcement, self.state.noted_name(peer)
+        if announcement is None or (name_note is not None and name_note.time_ms >= announcement.boot_ms):
             return self.state.name_of(peer)
         return announcement.name
 
@@ -227,41 +231,41 @@ class Scheduler:
             run = self.state.run(key[0])
             if run is None or run.submission is None:
                 continue
-            over = run.view(key[1], self.state.authority).status is not None
-            if over or run.submission.op.care != "at-most-once":
-                # The task may have killed its daemon, as it killed another: the next daemon there will report that.
-                wait = self.settings.killed_return_s if run.stops(key[1], self.state.authority) else 0.0
-                self.claimer.open_at(now + wait, key, run, claim.op.attempt + 1, claim.cid)
+            is_finished = run.view(key[1], self.state.authority).status is not None
+            if is_finished or run.submission.op.care != "at-most-once":
+                # If the task has already killed one daemon, give the holder time to restart and report the same.
+                delay = self.settings.killed_return_s if run.stops(key[1], self.state.authority) else 0.0
+                self.claimer.open_at(now + delay, key, run, claim.op.attempt + 1, claim.cid)
 
     def deadline(self) -> float:
-        """The time at which `decide` has something to do next; infinity if only new events can bring it about."""
+        """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
         expiries = [lease.expires_at for lease in self.leases.live()]
         return min(*self.held.deadlines(), *expiries, self.claimer.next_due(), float("inf"))
 
-    # -- signs of life, and ends of tasks -------------------------------------------------------------------------
+    # -- heartbeats and task completion ---------------------------------------------------------------------------
 
     def hear_claims(self, claims: Iterable[Cid], holder: PeerId, now: float) -> None:
-        """Renews the leases of the claims that a holder names in its sign of life."""
+        """Renew the leases of the claims that a holder lists in its heartbeat."""
         for key in self.leases.renew(claims, holder, now):
             self.claimer.close(key)
 
     def worker_left(self, worker: int) -> list[Effect]:
-        """Claims nothing more for a worker, and gives up the task that it was to have."""
+        """Stop claiming tasks for a worker, and release any unstarted task that was assigned to it."""
         self.candidates.workers.waiting.pop(worker, None)
         effects: list[Effect] = []
         for cid, held in self.held.items():
             if held.worker == worker and held.start_at is not None and held.stop is None:
-                self.held.stop(cid, "released", "the worker has left", effects)
+                self.held.stop(cid, "released", "the worker has disconnected", effects)
         return effects
 
     def ended(self, stimulus: TaskEnded) -> list[Op]:
-        """Returns the ops that record the end of a task that ran here."""
+        """Return the ops that record the outcome of a locally executed task."""
         if stimulus.unfit:
             self.claimer.bar(stimulus.run, stimulus.reason)
         return self.held.ended(stimulus)
 
     def drop_unstarted(self, reason: str) -> list[Op]:
-        """Gives up the claims whose tasks have not started yet."""
+        """Release the claims whose tasks have not started yet."""
         for cid, held in self.held.items():
             if held.start_at is not None and held.stop is None:
                 self.held.stop(cid, "released", reason, [])
@@ -269,11 +273,11 @@ class Scheduler:
 
     @property
     def stopping(self) -> bool:
-        """Does this peer claim nothing more?"""
+        """Whether this peer is shutting down and claims no more tasks."""
         return self.claimer.stopping
 
     def stop(self, reason: str, *, finish: bool) -> tuple[list[Op], list[Effect]]:
-        """Claims nothing more, and stops the running tasks; with `finish`, only those that have not started."""
+        """Stop claiming and stop all held tasks. With `finish`, tasks that have already started keep running."""
         self.claimer.stopping = True
         effects: list[Effect] = []
         for cid, held in self.held.items():

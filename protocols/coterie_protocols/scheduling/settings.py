@@ -1,7 +1,4 @@
-"""The settings by which one peer claims tasks, waits and gives up, and its limits for each other member.
-
-No member's tasks take up a whole machine that others need, too.
-"""
+"""Scheduler settings, and the per-member limits that prevent one member from monopolizing a machine."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,20 +14,22 @@ QUEUED_MAX: Final = 2_000
 
 @dataclass(slots=True)
 class MemberLimits:
-    """The limits of each member but `me`, whose own tasks have none. `running_max` None: as many as there are slots."""
+    """The limits that apply to each member except `me`. If `running_max` is None, only the slots limit running
+    tasks.
+    """
 
     me: PeerId
     queued_max: int = QUEUED_MAX
     running_max: int | None = None
     full: Mapping[PeerId, MemberUsage] = field(default_factory=dict[PeerId, MemberUsage])
-    """Members that have used up their room on this disk: none of their tasks starts here."""
+    """The members that have reached their disk quota on this machine. None of their tasks starts here."""
 
     def may_wait(self, member: PeerId, waiting: int) -> bool:
-        """May one more task of a member wait here, beside `waiting` others?"""
+        """Return whether a member that has `waiting` queued tasks here may queue another."""
         return member == self.me or waiting < self.queued_max
 
     def may_run(self, member: PeerId, running: int) -> bool:
-        """May one more task of a member run here, beside `running` others?"""
+        """Return whether a member that has `running` running tasks here may start another."""
         if member == self.me:
             return True
         return member not in self.full and (self.running_max is None or running < self.running_max)
@@ -38,9 +37,10 @@ class MemberLimits:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerSettings:
-    """Times in seconds. `slots` is how many tasks this peer runs at once; it offers `labels`, and serves by `policy`.
+    """The scheduling settings of one peer. Times are in seconds.
 
-    `member_queued` and `member_running` are the limits of each other member (`MemberLimits`).
+    `slots` is the number of tasks that the peer runs concurrently, and `policy` restricts which tasks it accepts.
+    `member_queued` and `member_running` are the limits for each other member (see `MemberLimits`).
     """
 
     labels: frozenset[str]
@@ -53,7 +53,9 @@ class SchedulerSettings:
     stable_after_s: float = 2.0
     group_settle_s: float = 0.5
     killed_return_s: float = 60.0
-    """The time for a lost holder to come back and say that it was killed, where another one said so of the task."""
+    """The extra time that an offline holder gets to restart and report a kill, if the task already killed another
+    daemon.
+    """
     retry_delay_max_s: float = 60.0
     when_isolated: Literal["continue", "stop"] = "continue"
     member_queued: int = QUEUED_MAX
@@ -62,9 +64,13 @@ class SchedulerSettings:
 
     def __post_init__(self) -> None:
         if not 0 <= self.slots <= CLAIMS_SHOWN_MAX:
-            raise ValueError(f"slots: {self.slots}; a sign of life names {CLAIMS_SHOWN_MAX} claims at most")
+            raise ValueError(
+                f"slots: {self.slots} is out of range; a heartbeat can list at most {CLAIMS_SHOWN_MAX} claims"
+            )
 
     def retry_delay(self, attempt: int, failures: int) -> float:
-        """Seconds before an attempt may be claimed: doubling after failures; a first release costs nothing."""
+        """Return the exponential backoff in seconds before an attempt may be claimed. The first release has no
+        delay.
+        """
         doublings = failures - 1 if failures else attempt - 3
         return compute_backoff(doublings, 1.0, self.retry_delay_max_s) if doublings >= 0 else 0.0

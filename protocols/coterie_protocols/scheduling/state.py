@@ -1,7 +1,7 @@
-"""The members and runs of a coterie: a deterministic function of the set of events.
+"""The replicated state of a coterie: its members and runs, as a deterministic function of the set of events.
 
-Events are applied parents first; beyond that their order changes nothing. Ops are recorded as they come and
-judged when somebody asks, by the authority as it is then: so a member lost or won late needs no second pass.
+Events must be applied parents first; otherwise their order does not matter. Ops are recorded as they arrive and
+evaluated lazily against the current authority, so a late membership change needs no second pass over the events.
 """
 
 import hashlib
@@ -57,16 +57,16 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import run_id, run_of
 
 Touched = tuple[RunId, str | None]
-"""A run and a task of it for which an event changed something; None for the whole run."""
+"""A run and one of its tasks that an event may have changed. A task of None means the whole run."""
 
 
 class State:
-    """The members and runs that follow from the applied events."""
+    """The members and runs derived from the applied events."""
 
     def __init__(self, clock: Clock, loaded_max: int = CHANGED_MAX, *, keeps_all: bool = False) -> None:
-        """`loaded_max`: so many of the ended runs that changed last keep their records in memory.
+        """`loaded_max` is the number of most recently changed runs whose records stay in memory after they finish.
 
-        `keeps_all`: it can still show the runs that others forget.
+        With `keeps_pruned_runs`, runs that other members prune are archived and can still be shown.
         """
         self._clock = clock
         self.keeps_all = keeps_all
@@ -87,12 +87,12 @@ class State:
         self.coterie_name = ""
 
     def become(self, other: "State") -> None:
-        """Takes the place of another state, for all that ask either of them."""
+        """Adopt the contents of another state. Both objects share their attributes from then on."""
         self.__dict__ = other.__dict__
 
     @property
     def authority(self) -> Authority:
-        """The members and their rights, now and earlier."""
+        """The members and their current and past roles."""
         if self._authority is None:
             self._authority = resolve_authority(self._authority_ops, self._clock)
         return self._authority
@@ -101,7 +101,7 @@ class State:
         return self.authority
 
     def apply(self, event: Event) -> set[Touched]:
-        """Takes in an event whose parents were applied; returns what it may have changed."""
+        """Apply an event whose parents have been applied, and return the runs and tasks that it may have changed."""
         if self._clock.cut.covers(event.header):
             return self._take_lasting(event)
         self._hearsay.take(event.header)
@@ -115,7 +115,7 @@ class State:
         return touched | self._follow({id for id, _ in touched})
 
     def _take_lasting(self, event: Event) -> set[Touched]:
-        """Takes in what lasts of an event below the cut."""
+        """Apply the ops of an event below the horizon that remain effective."""
         touched = self._enter(ops) if (ops := authority_ops(event)) else set[Touched]()
         for index, op in enumerate(event.ops):
             run = run_of(event, index)
@@ -129,7 +129,7 @@ class State:
         return touched | self._follow({id for id, _ in touched})
 
     def _take_past(self, id: RunId, header: Header, index: int, op: Op) -> None:
-        """Takes in an op about a run that others forgot, for people alone."""
+        """Apply an op about a run that other members have pruned. The run is kept only for display."""
         run = self._past.get(id)
         if run is None:
             run = self._past[id] = Run(id, self._rights, self._loaded.read)
@@ -139,28 +139,32 @@ class State:
         self._loaded.change(run)
 
     def forget(self, checkpoint: Checkpoint) -> set[Touched]:
-        """Lets go of what lies below the cut of a checkpoint; returns the runs that this may change."""
+        """Prune the runs below a checkpoint's horizon, and return the remaining runs that this may have changed."""
         self._clock.heed(checkpoint)
-        cut = self._clock.cut
-        gone = {run.id for run in self._runs.values() if run.is_below(cut) and run.id not in cut.kept}
+        horizon = self._clock.cut
+        pruned = {run.id for run in self._runs.values() if run.is_below(horizon) and run.id not in horizon.kept}
         if self.keeps_all:
-            self._past |= {id: run for id, run in self._runs.items() if id in gone}
-        rivals = self._drop(gone)
-        others = (run for run in self._runs.values() if run.id not in cut.kept)
-        early = [run for run in others if run.least_lamport <= cut.lamport]
-        self._drop({run.id for run in early if not run.take_again(self._clock, but=cut.covers)})
-        kept = [self._runs[id] for id in cut.kept if id in self._runs]
-        for run in kept:
+            self._past |= {id: run for id, run in self._runs.items() if id in pruned}
+        competitors = self._drop(pruned)
+        unretained = (run for run in self._runs.values() if run.id not in horizon.kept)
+        straddling = [run for run in unretained if run.least_lamport <= horizon.lamport]
+        self._drop({run.id for run in straddling if not run.take_again(self._clock, but=horizon.covers)})
+        retained = [self._runs[id] for id in horizon.kept if id in self._runs]
+        for run in retained:
             run.take_again(self._clock)
         self._checkpoints.forget()
         self._registrations.judge_again()
-        self._authority = None  # another one tells those who list runs to begin anew
-        past = (run for run in self._runs.values() if run.origin and run.origin.submitted_ms <= cut.time_ms)
-        left = {id for id in (*rivals, *(run.id for run in (*early, *kept, *past))) if id in self._runs}
-        return {(id, None) for id in left} | self._follow(left)
+        self._authority = None  # a new authority object invalidates cached run listings
+        old_runs = (run for run in self._runs.values() if run.origin and run.origin.submitted_ms <= horizon.time_ms)
+        affected = {
+            id for id in (*competitors, *(run.id for run in (*straddling, *retained, *old_runs))) if id in self._runs
+        }
+        return {(id, None) for id in affected} | self._follow(affected)
 
     def _judge_order(self) -> set[Touched]:
-        """Judges again what hangs on who knew of what: an event turned up that was taken for forgotten."""
+        """Reevaluate everything that depends on the causal order, after an event that was assumed pruned has
+        arrived.
+        """
         self._clock.order_changed = False
         self._registrations.judge_again()
         self._rights.automatic_cancels.judge_again()
@@ -171,42 +175,51 @@ class State:
 
     @property
     def checkpoints(self) -> Mapping[Cid, tuple[Header, Checkpoint]]:
-        """The checkpoints that may still be heeded, by their events."""
+        """The checkpoints that are still relevant, by event CID."""
         return self._checkpoints.known
 
     def is_right(self, header: Header, op: Checkpoint) -> bool:
-        """Did an admin write a checkpoint, and leave out nothing that lasts?"""
+        """Return whether an admin wrote the checkpoint and its fingerprint of permanent events matches ours."""
         return self._checkpoints.is_right(header, op, self.authority)
 
     @property
     def heeded(self) -> tuple[Cid, ...]:
-        """The events by which this peer has forgotten: checkpoints after the parts of their cuts."""
+        """The events of the applied checkpoints, each preceded by the parts of its horizon."""
         return self._checkpoints.heeded()
 
-    def vouchers(self, most: int) -> tuple[Cid, ...]:
-        """The events of the last heeded checkpoints that count: the word of an admin may be void by now."""
-        return self._checkpoints.vouchers(most, self.authority)
+    def vouchers(self, limit: int) -> tuple[Cid, ...]:
+        """Return the events of the last `limit` applied checkpoints that are still effective."""
+        return self._checkpoints.vouchers(limit, self.authority)
 
     def lasting(self) -> set[Cid]:
-        """The events whose notes and caches still count, those that admins' acts name, and known checkpoints."""
-        named = {op.last for _, op in self._authority_ops if isinstance(op, Remove | SetRoles) and op.last}
-        named |= self._checkpoints.events()
-        return named | self._notes.events() | self._caches.events(self.authority) | self._registrations.shared_events()
+        """Return the events that pruning must retain.
 
-    def _drop(self, gone: AbstractSet[RunId]) -> set[RunId]:
-        for id in gone:
+        These contain current notes, caches, shared workflows or checkpoints, or are referenced by a removal or a role
+        change.
+        """
+        referenced = {op.last for _, op in self._authority_ops if isinstance(op, Remove | SetRoles) and op.last}
+        referenced |= self._checkpoints.events()
+        return (
+            referenced
+            | self._notes.events()
+            | self._caches.events(self.authority)
+            | self._registrations.shared_events()
+        )
+
+    def _drop(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
+        for id in run_ids:
             del self._runs[id]
-        rivals = self._occasions.forget(gone)
-        for each in (self._rights.automatic_cancels, self.groups, self._loaded, self._hearsay):
-            each.forget(gone)
-        return rivals
+        competitors = self._occasions.forget(run_ids)
+        for index in (self._rights.automatic_cancels, self.groups, self._loaded, self._hearsay):
+            index.forget(run_ids)
+        return competitors
 
     def _follow(self, ids: set[RunId]) -> set[Touched]:
-        """Finds further changes that follow in runs with cells, groups, cancels or occasions."""
+        """Return the indirect changes in runs that have deferred tasks, concurrency groups, cancels or trigger keys."""
         runs = [run for id in ids if not (run := self._runs[id]).is_plain]
         changed = {
             run.id for run in runs if run.place_cells(self.authority) or run.cancels
-        }  # these may hang on what began
+        }  # a cancel may depend on whether a task has started
         for run in runs:
             changed |= self._occasions.judge(run, self.authority, self._clock.cut)
         for id in changed.union(run.id for run in runs):
@@ -214,29 +227,31 @@ class State:
         return {(id, None) for id in changed}
 
     def _enter(self, ops: Sequence[AuthorityOp]) -> set[Touched]:
-        """Resolves the authority anew; returns the runs whose authors may have won or lost rights."""
+        """Resolve the authority again, and return the runs whose authors may have gained or lost roles."""
         self._authority_ops += ops
-        before, self._authority = self._authority, None
+        previous, self._authority = self._authority, None
         if isinstance(ops[0][1], Genesis):
             self.coterie_name = ops[0][1].name
         runs = list(self._runs.values())
-        if before is not None and self._loaded.dropped_any:  # else it is cheaper to look at all of them again
-            changed = changed_rights(before, self.authority)
+        if (
+            previous is not None and self._loaded.dropped_any
+        ):  # with all runs in memory, reevaluating them all is cheaper
+            changed = changed_rights(previous, self.authority)
             runs = [run for run in runs if run.concerns(changed)]
         for run in runs:
             run.forget_all()
         return {(run.id, None) for run in runs}
 
     def unload_ended(self, *, saved: bool = False) -> None:
-        """Drops records of runs that have ended, once their events are stored; `saved` if all events are."""
+        """Evict the records of finished runs whose events are stored. `saved` means that all events are stored."""
         self._loaded.unload(saved=saved)
 
     def authority_with(self, event: Header, *ops: Genesis | Join | Rules | Act | RecoveryKey) -> Authority:
-        """The authority if this event were known too."""
+        """Return the authority that would result if this event were applied too."""
         return resolve_authority([*self._authority_ops, *((event, op) for op in ops)], self._clock)
 
     def guests_of(self, member: PeerId) -> frozenset[bytes]:
-        """The names (`kept_name`) of the entries by which a member's guests came that are members now."""
+        """Return the truncated hashes of the entries of the current members that `member` invited."""
         authority = self.authority
         return frozenset(
             kept_name(header.cid)
@@ -281,14 +296,14 @@ class State:
         return {(run.id, task) for task in changes}
 
     def _judge_cancels(self, workflow: str) -> set[Touched]:
-        """Looks at the runs of a workflow again: the member that registered it may cancel them."""
+        """Reevaluate the cancels of a workflow's runs, because the member that registered it may cancel them."""
         runs = [run for run in self._occasions.all_for(workflow) if run.has_cancels]
         for run in runs:
             run.forget_all()
         return {(run.id, None) for run in runs}
 
     def _run(self, id: RunId, header: Header) -> Run:
-        """The run of which an event speaks."""
+        """Return the run that an event refers to, creating or reloading it if necessary, and mark it as changed."""
         run = self._runs.get(id)
         if run is None:
             run = self._runs[id] = Run(id, self._rights, self._loaded.read)
@@ -299,7 +314,10 @@ class State:
         return run
 
     def missing_rules(self, peer: PeerId) -> Rules | None:
-        """The `rules` that `peer`, an admin, must write in a coterie of the first release, unless another admin did."""
+        """Return the `rules` op that `peer` must write to upgrade a coterie created by the first release.
+
+        Return None if `peer` is not an admin, the coterie already has rules, or too many entries would be invalidated.
+        """
         if self.authority.rules_from is not None or not self.authority.may(peer, "admin"):
             return None
         rules = rules_after(self._authority_ops)
@@ -311,109 +329,112 @@ class State:
         return self.authority.members
 
     def ever(self, peer: PeerId) -> Member | None:
-        """The peer as a member, be it a former one."""
+        """Return the record of a current or former member."""
         return self.authority.ever(peer)
 
     def is_founder(self, peer: PeerId) -> bool:
-        """Did the coterie begin with this member? Its entry names the coterie, not the machine."""
+        """Return whether the peer created the coterie. A founder's entry has the coterie's name, not the machine's."""
         member = self.ever(peer)
         return member is not None and member.entry == self._clock.coterie
 
     def noted_name(self, peer: PeerId) -> Noted | None:
-        """What a member noted that it is called."""
+        """Return the name that a member published in a note."""
         return self._notes.under(NAMES, peer, self.authority)
 
     def name_of(self, peer: PeerId) -> str:
-        """What a member is called, by its own note or by its entry."""
-        if noted := self.noted_name(peer):
-            return noted.text
+        """Return a member's name, from its name note or else from its entry."""
+        if name_note := self.noted_name(peer):
+            return name_note.text
         member = self.ever(peer)
         name = peer if member is None else member.name
         return f"the founder of {name}" if self.is_founder(peer) else name
 
     def run(self, id: RunId) -> Run | None:
-        """A run that was submitted by somebody who may."""
-        known = (runs.get(id) for runs in (self._runs, self._past))
-        return next((run for run in known if run is not None and run.is_valid(self.authority)), None)
+        """Return the run with this id, if its submitter had the `submit` role."""
+        matches = (runs.get(id) for runs in (self._runs, self._past))
+        return next((run for run in matches if run is not None and run.is_valid(self.authority)), None)
 
     def is_past(self, run: Run) -> bool:
-        """Have others forgotten the run? Then it is only shown."""
+        """Return whether other members have pruned the run, so that it is kept only for display."""
         return run.id in self._past
 
     @property
     def runs(self) -> tuple[Run, ...]:
-        """All runs that were submitted by somebody who may, in the order of arrival."""
+        """All runs whose submitters had the `submit` role, in order of arrival."""
         runs = (*self._past.values(), *self._runs.values())
         return tuple(run for run in runs if run.is_valid(self.authority))
 
     @property
     def forgotten_ms(self) -> int:
-        """The time until which runs may be forgotten (Unix milliseconds), or not be here yet; 0 while all are known."""
-        excerpt = self._clock.excerpt
-        return self._clock.cut.time_ms if excerpt is None else excerpt.time_ms
+        """The time up to which runs may be pruned or not yet received (Unix milliseconds). 0 if all runs are known."""
+        snapshot = self._clock.excerpt
+        return self._clock.cut.time_ms if snapshot is None else snapshot.time_ms
 
     @property
     def is_excerpt(self) -> bool:
-        """Are older runs still to come?"""
+        """Whether this peer has only a partial snapshot and is still receiving older runs."""
         return self._clock.excerpt is not None
 
     def forgotten_runs(self, repository: str, file: str) -> int:
-        """The number of runs of a workflow that are forgotten, here too."""
-        shown = sum(1 for run in self._past.values() if run.origin and run.origin.file == (repository, file))
-        return max(0, self._clock.cut.runs.get((repository, file), 0) - shown)
+        """Return the number of a workflow's runs that were pruned and are not archived locally."""
+        archived = sum(1 for run in self._past.values() if run.origin and run.origin.file == (repository, file))
+        return max(0, self._clock.cut.runs.get((repository, file), 0) - archived)
 
     @property
     def unfinished(self) -> tuple[Run, ...]:
-        """Those that go on or wait."""
+        """The runs that are running or waiting."""
         runs = (run for run in self._loaded.unfinished() if run.id in self._runs)
         return tuple(run for run in runs if run.is_valid(self.authority))
 
     def owners(self, run: Run) -> tuple[PeerId, ...]:
-        """The submitter of a run, and the member that registered its workflow, if one did."""
-        assert run.submission is not None, "a known run was submitted"
+        """Return the submitter of a run and, if different, the member that registered its workflow."""
+        assert run.submission is not None, "a known run has a submission"
         return self._rights.owners(run.submission.header, run.submission.op, self.authority)
 
-    def run_for(self, occasion: Occasion) -> Run | None:
-        """The run that counts for an occasion."""
-        return self._occasions.run_for(occasion, self.authority)
+    def run_for(self, trigger_key: Occasion) -> Run | None:
+        """Return the winning run for a trigger key."""
+        return self._occasions.run_for(trigger_key, self.authority)
 
     def runs_for(self, workflow: str) -> tuple[Run, ...]:
-        """The runs that count for the occasions of a registered workflow, in the order of arrival."""
+        """Return the winning triggered runs of a registered workflow, in order of arrival."""
         return self._occasions.runs_for(workflow, self.authority)
 
     @property
     def registrations(self) -> Mapping[str, Registration]:
-        """The workflows that start by themselves, by name."""
+        """The registered workflows by name."""
         return self._registrations.current(self.authority)
 
     def notes(self, topic: str) -> Mapping[str, Noted]:
-        """What members noted on a topic, by its keys."""
+        """Return the notes of a topic by key."""
         return self._notes.about(topic, self.authority)
 
     def names(self, blob: Cid) -> bool:
-        """Has any event named a blob, other than as a cache?"""
+        """Return whether any event references a blob other than as a cache."""
         return self._caches.is_named_beside(blob)
 
     @property
     def removable_caches(self) -> tuple[Cache, ...]:
-        """All caches that were ever saved, taken up or not, and whose blobs nothing else names."""
+        """All caches ever saved whose blobs have no other reference, whether or not they can be restored."""
         return self._caches.removable
 
     @property
     def caches(self) -> tuple[Cache, ...]:
-        """The caches that jobs can take up, newest first."""
+        """The caches that jobs can restore, newest first."""
         return self._caches.known(self.authority)
 
     def digest(self) -> str:
-        """SHA-256 in hex over members, runs and registrations: equal for equal sets of events."""
+        """Return the hex SHA-256 hash of the members, runs and registrations. Equal sets of events have equal
+        digests.
+        """
         members: list[Value] = [
-            [m.peer, m.entry, sorted(m.roles)] for m in sorted(self.members.values(), key=lambda m: m.peer)
+            [member.peer, member.entry, sorted(member.roles)]
+            for member in sorted(self.members.values(), key=lambda member: member.peer)
         ]
         hasher = hashlib.sha256(encode(members))
         for id in sorted(self._runs):
             if self._clock.cut and self._runs[id].origin is None:
-                continue  # who never had the submission can't tell whether it was forgotten
+                continue  # a peer that never had the submission cannot tell whether it was pruned
             hasher.update(self._runs[id].digest(self.authority))
-        void: list[Value] = [id for id in sorted(self._runs) if self._runs[id].void]
-        hasher.update(encode([void, self._registrations.digest_value(self.authority)]))
+        invalidated: list[Value] = [id for id in sorted(self._runs) if self._runs[id].void]
+        hasher.update(encode([invalidated, self._registrations.digest_value(self.authority)]))
         return hasher.hexdigest()

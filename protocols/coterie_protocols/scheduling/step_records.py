@@ -1,4 +1,4 @@
-"""Reads and writes the records of a task's steps: the blob that its `done` names. SPEC.md section 11 has the format."""
+"""Encodes and decodes step results, the blob that a task's `done` refers to. See section 11 of SPEC.md."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -25,7 +25,7 @@ NUMBER_MAX: Final = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class Annotation:
-    """An annotation by a step. Lines and columns count from 1; `file` is relative to the workspace if it lies there."""
+    """An annotation created by a step. Lines and columns start at 1. `file` is relative if it is in the workspace."""
 
     level: Level
     message: str
@@ -54,7 +54,7 @@ class StepRecord:
 
 @dataclass(frozen=True, slots=True)
 class JobSteps:
-    """The steps of one job, by its id in the run, and those of its outputs that are too long for the clock."""
+    """The steps of one job, and the job's outputs that are too large for an event. `id` is its id within the run."""
 
     id: str
     steps: tuple[StepRecord, ...]
@@ -62,13 +62,12 @@ class JobSteps:
 
 
 def steps_to_bytes(jobs: Iterable[JobSteps]) -> bytes:
-    """Encodes the steps of all jobs."""
     value = {
         "format": FORMAT,
         "jobs": [
             {
                 "id": job.id,
-                "steps": [_step_to_value(s) for s in job.steps],
+                "steps": [_step_to_value(step) for step in job.steps],
                 **({"outputs": dict(job.outputs)} if job.outputs else {}),
             }
             for job in jobs
@@ -86,7 +85,11 @@ def _step_to_value(step: StepRecord) -> dict[str, object]:
         "started": step.started_ms,
         "ended": step.ended_ms,
         **({"reason": step.reason} if step.reason else {}),
-        **({"annotations": [_annotation_to_value(each) for each in step.annotations]} if step.annotations else {}),
+        **(
+            {"annotations": [_annotation_to_value(annotation) for annotation in step.annotations]}
+            if step.annotations
+            else {}
+        ),
         **({"summary": step.summary} if step.summary else {}),
     }
 
@@ -98,53 +101,53 @@ def _annotation_to_value(annotation: Annotation) -> dict[str, object]:
 
 
 def decode_steps_untrusted(data: bytes) -> tuple[JobSteps, ...]:
-    """Decodes the steps of all jobs. Raises BadMessage."""
+    """Decode the steps of all jobs. Raise BadMessage if the document is invalid."""
     if len(data) > DOCUMENT_BYTES_MAX:
         raise BadMessage(f"steps: more than {DOCUMENT_BYTES_MAX} bytes")
     try:
         value: object = json.loads(data)
     except (ValueError, RecursionError):
-        raise BadMessage("steps: not JSON") from None
-    f = Fields(value, "steps")
-    if f.raw("format") != FORMAT:
-        raise BadMessage(f"steps: not of the format {FORMAT}")
-    return f.items("jobs", TASKS_MAX, _job)
+        raise BadMessage("steps: invalid JSON") from None
+    fields = Fields(value, "steps")
+    if fields.raw("format") != FORMAT:
+        raise BadMessage(f"steps: expected the format {FORMAT}")
+    return fields.items("jobs", TASKS_MAX, _job)
 
 
 def _job(value: object) -> JobSteps:
-    f = Fields(value, "job")
-    outputs = f.text_map("outputs", OUTPUTS_MAX, LONG_OUTPUT_CHARS_MAX) if f.has("outputs") else {}
-    return JobSteps(f.text("id", NAME_CHARS_MAX), f.items("steps", STEPS_MAX, _step), outputs)
+    fields = Fields(value, "job")
+    outputs = fields.text_map("outputs", OUTPUTS_MAX, LONG_OUTPUT_CHARS_MAX) if fields.has("outputs") else {}
+    return JobSteps(fields.text("id", NAME_CHARS_MAX), fields.items("steps", STEPS_MAX, _step), outputs)
 
 
 def _step(value: object) -> StepRecord:
-    f = Fields(value, "step")
+    fields = Fields(value, "step")
     return StepRecord(
-        number=f.integer("number", 1, NUMBER_MAX),
-        name=f.text("name", NAME_CHARS_MAX),
-        outcome=cast(Status, f.choice("outcome", STATUSES)),
-        conclusion=cast(Status, f.choice("conclusion", STATUSES)),
-        started_ms=f.integer("started", 0, MS_MAX),
-        ended_ms=f.integer("ended", 0, MS_MAX),
-        reason=f.optional_text("reason", MESSAGE_CHARS_MAX) or "",
-        annotations=f.items("annotations", ANNOTATIONS_MAX, _annotation),
-        summary=f.optional_text("summary", SUMMARY_CHARS_MAX) or "",
+        number=fields.integer("number", 1, NUMBER_MAX),
+        name=fields.text("name", NAME_CHARS_MAX),
+        outcome=cast(Status, fields.choice("outcome", STATUSES)),
+        conclusion=cast(Status, fields.choice("conclusion", STATUSES)),
+        started_ms=fields.integer("started", 0, MS_MAX),
+        ended_ms=fields.integer("ended", 0, MS_MAX),
+        reason=fields.optional_text("reason", MESSAGE_CHARS_MAX) or "",
+        annotations=fields.items("annotations", ANNOTATIONS_MAX, _annotation),
+        summary=fields.optional_text("summary", SUMMARY_CHARS_MAX) or "",
     )
 
 
 def _annotation(value: object) -> Annotation:
-    f = Fields(value, "annotation")
+    fields = Fields(value, "annotation")
     return Annotation(
-        level=cast(Level, f.choice("level", frozenset(LEVELS))),
-        message=f.optional_text("message", MESSAGE_CHARS_MAX) or "",
-        title=f.optional_text("title", PLACE_CHARS_MAX) or "",
-        file=f.optional_text("file", PLACE_CHARS_MAX) or "",
-        line=_number(f, "line"),
-        end_line=_number(f, "end_line"),
-        column=_number(f, "column"),
-        end_column=_number(f, "end_column"),
+        level=cast(Level, fields.choice("level", frozenset(LEVELS))),
+        message=fields.optional_text("message", MESSAGE_CHARS_MAX) or "",
+        title=fields.optional_text("title", PLACE_CHARS_MAX) or "",
+        file=fields.optional_text("file", PLACE_CHARS_MAX) or "",
+        line=_number(fields, "line"),
+        end_line=_number(fields, "end_line"),
+        column=_number(fields, "column"),
+        end_column=_number(fields, "end_column"),
     )
 
 
-def _number(f: Fields, name: str) -> int | None:
-    return f.integer(name, 0, NUMBER_MAX) if f.has(name) else None
+def _number(fields: Fields, name: str) -> int | None:
+    return fields.integer(name, 0, NUMBER_MAX) if fields.has(name) else None

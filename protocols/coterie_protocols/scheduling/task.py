@@ -1,6 +1,6 @@
-"""Derives the standing of a task from its claims, releases and results.
+"""Derives the state of a task from its claims, releases and results.
 
-The records are sets that only grow; `resolve` is a pure function of them, so the order of arrival is nothing.
+The records are grow-only sets and `resolve` is a pure function of them, so the order of arrival does not matter.
 """
 
 from collections.abc import Iterable
@@ -13,17 +13,17 @@ from coterie_protocols.encoding import Cid, Value
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.assignment import claim_order
 
-if TYPE_CHECKING:  # a run on this machine alone has no members
+if TYPE_CHECKING:  # standalone runs have no members
     from coterie_protocols.membership.authority import Authority
 
 Order = tuple[int, bytes]
 ATTEMPTS_LOST_MAX: Final = 20
-"""A task that was released this often without a result has failed: it brings down every machine."""
+"""A task fails after this many attempts without a result, because it presumably crashes every machine that runs it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimRecord:
-    """A claim as it stands in the clock; `order` ranks concurrent claims of one attempt, least wins."""
+    """A claim and the header of its event. Among concurrent claims for one attempt, the least `order` wins."""
 
     header: Header
     op: Claim
@@ -31,18 +31,17 @@ class ClaimRecord:
 
     @property
     def cid(self) -> Cid:
-        """The claim's event: half of the fencing token."""
+        """The CID of the claim's event. Together with the attempt, it forms the fencing token."""
         return self.header.cid
 
     @property
     def author(self) -> PeerId:
-        """The peer that claims."""
         return self.header.author
 
 
 @dataclass(frozen=True, slots=True)
 class DoneRecord:
-    """A result as it stands in the clock."""
+    """A result and the header of its event."""
 
     header: Header
     op: Done
@@ -50,9 +49,9 @@ class DoneRecord:
 
 @dataclass(slots=True)
 class TaskRecord:
-    """All ops about one task, whether they count or not, by their events.
+    """All ops about one task, effective or not, by event CID.
 
-    `rivals` has, for a claim, the other claims of its attempt that its author knew.
+    `prior_claims` maps a claim to the other claims for the same attempt that are in its causal past.
     """
 
     claims: dict[Cid, ClaimRecord] = field(default_factory=dict[Cid, ClaimRecord])
@@ -67,10 +66,13 @@ Phase = Literal["open", "claimed", "ended"]
 
 @dataclass(frozen=True, slots=True)
 class TaskStanding:
-    """The standing of a task by its own records, its needs and its run's fate left aside.
+    """The state of a task based only on its own records, ignoring its needs and any cancellation.
 
-    open: attempt `attempt` may be claimed, following `claim` (None for the first). claimed: `claim` holds attempt
-    `attempt`. ended: `done` is the accepted result. `failures` counts the attempts that failed and were retried.
+    - open: `attempt` may be claimed, superseding `claim` (None for the first attempt).
+    - claimed: `claim` holds `attempt`.
+    - ended: `done` is the accepted result.
+
+    `failures` is the number of attempts that failed and were retried.
     """
 
     phase: Phase
@@ -82,7 +84,7 @@ class TaskStanding:
 
     @property
     def began(self) -> tuple[int, Cid] | None:
-        """The (Lamport time, event) of the claim, unless it was given up or there is none."""
+        """(Lamport time, event) of the claim that started the task. None if there is none or it was released."""
         if self.claim is None or (self.phase == "open" and not self.failures):
             return None
         return self.claim.header.lamport, self.claim.cid
@@ -92,16 +94,17 @@ OPEN: Final = TaskStanding("open", 1)
 
 
 def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False) -> TaskStanding:
-    """Judges the records: the accepted result, else the claim that holds, else the attempt that is open.
+    """Derive the state of a task: its accepted result, otherwise its holding claim, otherwise its open attempt.
 
-    The claim of a peer that may not work any more is open to others; a task that may run `once` only is lost with it.
+    Attempts are processed in order. The valid claim with the least order holds an attempt, and the result whose claim
+    has the least order wins. A failure is final only after `retries` are used up.
 
-    Attempts are gone through in order. Of one attempt's valid claims the least in order holds it, and of its
-    valid results the one whose claim is least counts; a failure counts only once `retries` are used up.
+    If the holder loses the `work` role, the next attempt opens, unless the task may run only `once`. The task is then
+    lost.
     """
     attempts = _valid_claims(record, authority)
     best_done = _best_dones(record, attempts, authority)
-    standing, failures, previous = OPEN, 0, None
+    task_state, failures, previous = OPEN, 0, None
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
         done = best_done.get(attempt)
@@ -109,27 +112,27 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
             if done.op.status != "failure" or failures >= retries:
                 return TaskStanding("ended", attempt, record.claims[done.op.claim], done, failures)
             failures += 1
-            standing = TaskStanding("open", attempt + 1, winner, None, failures)
+            task_state = TaskStanding("open", attempt + 1, winner, None, failures)
         elif (released := is_released(record, winner, authority)) or not authority.may(winner.author, "work"):
             is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
-            standing = TaskStanding("open", attempt + 1, winner, None, failures, lost=is_last)
-            if standing.lost:
-                return standing  # for good: what is claimed afterwards must not bring it back
+            task_state = TaskStanding("open", attempt + 1, winner, None, failures, lost=is_last)
+            if task_state.lost:
+                return task_state  # permanently: later claims must not revive the task
         else:
-            standing = TaskStanding("claimed", attempt, winner, None, failures)
+            task_state = TaskStanding("claimed", attempt, winner, None, failures)
         previous = winner
-    return standing if previous is not None else OPEN
+    return task_state if previous is not None else OPEN
 
 
 def _valid_claims(record: TaskRecord, authority: "Authority") -> dict[int, dict[Cid, ClaimRecord]]:
     attempts: dict[int, dict[Cid, ClaimRecord]] = {}
-    in_causal_order = sorted(record.claims.values(), key=lambda c: (c.op.attempt, c.header.lamport, c.cid))
+    in_causal_order = sorted(record.claims.values(), key=lambda item: (item.op.attempt, item.header.lamport, item.cid))
     for claim in in_causal_order:
         attempt = claim.op.attempt
-        follows = attempt == 1 or claim.op.supersedes in attempts.get(attempt - 1, {})
+        has_predecessor = attempt == 1 or claim.op.supersedes in attempts.get(attempt - 1, {})
         valid = attempts.setdefault(attempt, {})
-        knew_better = any(rival in valid for rival in record.rivals.get(claim.cid, ()))
-        if follows and not knew_better and authority.allows(claim.header, "work"):
+        is_duplicate = any(rival in valid for rival in record.rivals.get(claim.cid, ()))
+        if has_predecessor and not is_duplicate and authority.allows(claim.header, "work"):
             valid[claim.cid] = claim
     return {attempt: claims for attempt, claims in attempts.items() if claims}
 
@@ -149,34 +152,34 @@ def _best_dones(
 
 
 def is_released(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> bool:
-    """Did the author of a claim give it up?"""
+    """Return whether the author of a claim has released it."""
     return any(
         release.claim == claim.cid and header.author == claim.author and authority.allows(header, "work")
         for header, release in record.releases.values()
     )
 
 
-def digest_value(record: TaskRecord, standing: TaskStanding | None) -> Value:
-    """The part of the state digest for a task: the events about it, and its standing."""
-    said: list[Value] = [sorted(each) for each in (record.claims, record.releases, record.dones, record.expands)]
-    if standing is None:
-        return said
-    claim = standing.claim.cid if standing.claim else None
-    done = standing.done.header.cid if standing.done else None
-    return [*said, standing.phase, standing.attempt, claim, done]
+def digest_value(record: TaskRecord, task_state: TaskStanding | None) -> Value:
+    """Return a task's input to the state digest: the events about it, and its state."""
+    cids: list[Value] = [sorted(ops) for ops in (record.claims, record.releases, record.dones, record.expands)]
+    if task_state is None:
+        return cids
+    claim = task_state.claim.cid if task_state.claim else None
+    done = task_state.done.header.cid if task_state.done else None
+    return [*cids, task_state.phase, task_state.attempt, claim, done]
 
 
 def new_claim(header: Header, op: Claim, combined: bytes) -> ClaimRecord:
-    """A claim with its rank, from the attempt's combined hash (`assignment.combined`)."""
+    """Build a claim record, ranked by the attempt's combined hash (see `assignment.combine_hashes`)."""
     return ClaimRecord(header, op, claim_order(combined, header.author))
 
 
 @dataclass(frozen=True, slots=True)
 class TaskView:
-    """A task as all peers see it that have the same events.
+    """A task in the context of its run. All peers that have the same events derive the same view.
 
-    `ready` tells that an open attempt's needs are met. `status` is set once the task ended, by its own result or
-    because of its run or its needs; `done` is None in the latter case.
+    `ready` means that an attempt is open and the task's needs are met. `status` is set once the task has ended. If it
+    ended because of its run or its needs rather than with its own result, `done` is None.
     """
 
     spec: TaskSpec
@@ -189,34 +192,37 @@ class TaskView:
 
 @dataclass(frozen=True, slots=True)
 class Matrix:
-    """The facts that tasks of one job have to know of each other: `failed` is the first that may cancel the others, and
-    `turns` are those that `max_parallel` lets run."""
+    """The state that the tasks of one job share.
+
+    `failed` is the first task whose failure triggers fail-fast. `runnable` contains the tasks that `max_parallel`
+    allows to run.
+    """
 
     failed: str | None
     turns: frozenset[str]
 
 
 def matrix_of(tasks: Iterable[tuple[TaskSpec, TaskStanding, bool]]) -> Matrix:
-    """Looks at the tasks of one job, in their order, each with its standing; True marks those that nobody will run."""
+    """Compute the shared state from a job's tasks, given in order as (spec, state, whether it will never run)."""
     failed: str | None = None
-    turns: set[str] = set()
-    before = 0  # those that still have to run
-    for spec, standing, is_dropped in tasks:
-        if failed is None and has_failed(spec, standing):
+    runnable: set[str] = set()
+    outstanding = 0  # earlier tasks that still have to run
+    for spec, task_state, is_dropped in tasks:
+        if failed is None and has_failed(spec, task_state):
             failed = spec.id
-        if not is_dropped and not is_through(standing):
-            if before < spec.max_parallel:
-                turns.add(spec.id)
-            before += 1
-    return Matrix(failed, frozenset(turns))
+        if not is_dropped and not is_through(task_state):
+            if outstanding < spec.max_parallel:
+                runnable.add(spec.id)
+            outstanding += 1
+    return Matrix(failed, frozenset(runnable))
 
 
-def has_failed(spec: TaskSpec, standing: TaskStanding) -> bool:
-    """Does the task cancel the others of its job that fail fast?"""
-    failed = standing.lost or (standing.done is not None and standing.done.op.status == "failure")
+def has_failed(spec: TaskSpec, task_state: TaskStanding) -> bool:
+    """Return whether the task failed in a way that triggers fail-fast."""
+    failed = task_state.lost or (task_state.done is not None and task_state.done.op.status == "failure")
     return failed and not spec.continue_on_error
 
 
-def is_through(standing: TaskStanding) -> bool:
-    """Does nothing more come of the task?"""
-    return standing.done is not None or standing.lost
+def is_through(task_state: TaskStanding) -> bool:
+    """Return whether the task has a result or is lost."""
+    return task_state.done is not None or task_state.lost

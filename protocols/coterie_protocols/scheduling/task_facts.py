@@ -1,4 +1,4 @@
-"""Collects what a policy judges of a task, from the run that it belongs to."""
+"""Collects the facts that policies check for a task."""
 
 from coterie_protocols.clock.ops import RunFacts, Submit, TaskSpec
 from coterie_protocols.names import PeerId
@@ -6,20 +6,19 @@ from coterie_protocols.policy import TaskFacts
 
 
 def task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
-    """The facts about a task of a submitted run."""
-    told = run.facts or RunFacts()
+    run_facts = run.facts or RunFacts()
     return TaskFacts(
         owners=owners,
         event=run.event,
         labels=frozenset(label.lower() for label in task.labels),
-        repository=told.repository,
-        ref=told.ref,
-        actions=None if told.actions is None else told.actions.get(task.job, ()),
+        repository=run_facts.repository,
+        ref=run_facts.ref,
+        actions=None if run_facts.actions is None else run_facts.actions.get(task.job, ()),
         steps=not task.deferred,
-        tags=tags_of(told, task.job),
+        tags=tags_of(run_facts, task.job),
     )
 
 
 def tags_of(run: RunFacts, job: str) -> tuple[str, ...]:
-    """The tags that hold for a job: those of its workflow, and its own."""
+    """Return the tags that apply to a job: the workflow's tags and the job's own."""
     return tuple(sorted({*run.tags.get("", ()), *run.tags.get(job, ())}))

@@ -1,4 +1,4 @@
-"""The tasks of one run and their needs, and the matrix cells that take the place of deferred tasks."""
+"""The dependency graph of a run's tasks, and the expansion of deferred tasks into matrix combinations."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -7,13 +7,13 @@ from coterie_protocols.clock.ops import TASKS_MAX, TaskSpec
 
 
 class TaskGraph:
-    """Tasks in an order in which needs come first. `cells` has, by the id of a deferred task, what took its place."""
+    """Tasks in topological order. `combinations` maps the id of each expanded task to the ids that replace it."""
 
     __slots__ = ("_dependents", "has_cells", "jobs", "needs", "specs")
 
-    def __init__(self, tasks: Iterable[TaskSpec], cells: Mapping[str, tuple[str, ...]]) -> None:
+    def __init__(self, tasks: Iterable[TaskSpec], combinations: Mapping[str, tuple[str, ...]]) -> None:
         self.specs = {spec.id: spec for spec in tasks}
-        self.has_cells = bool(cells)
+        self.has_cells = bool(combinations)
         self.needs: dict[str, tuple[str, ...]] = {}
         jobs: dict[str, list[str]] = {}
         dependents: dict[str, list[str]] = {}
@@ -22,10 +22,10 @@ class TaskGraph:
             needs = tuple(
                 task
                 for need in spec.needs
-                # No job waits for itself, but one of its tasks may bear its name.
-                for task in (need != spec.job and jobs.get(need)) or cells.get(need) or (need,)
+                # A job never depends on itself, but one of its tasks may have the job's name as its id.
+                for task in (need != spec.job and jobs.get(need)) or combinations.get(need) or (need,)
             )
-            self.needs[spec.id] = shared.setdefault(needs, needs)  # the tasks of a matrix have the same
+            self.needs[spec.id] = shared.setdefault(needs, needs)  # share one tuple among the tasks of a matrix
             for need in needs:
                 dependents.setdefault(need, []).append(spec.id)
             jobs.setdefault(spec.job, []).append(spec.id)
@@ -33,11 +33,11 @@ class TaskGraph:
         self._dependents = {need: tuple(ids) for need, ids in dependents.items()}
 
     def dependents(self, task: str) -> tuple[str, ...]:
-        """The tasks that need this one."""
+        """Return the tasks that depend on `task`."""
         return self._dependents.get(task, ())
 
     def ancestors(self, task: str) -> Iterable[str]:
-        """The jobs that a task depends on, directly or not."""
+        """Return the jobs that a task depends on, directly or indirectly."""
         jobs: dict[str, None] = {}
         seen: set[int] = set()
         stack = [self.needs[task]]
@@ -55,43 +55,48 @@ NO_TASKS = TaskGraph((), {})
 
 @dataclass(slots=True)
 class PlacedCells:
-    """The tasks of a run, with cells in the place of deferred ones. `refused` has, by task, why its cells were not."""
+    """The tasks of a run after matrix expansion. `errors` has the reason for each task that could not be expanded."""
 
     tasks: list[TaskSpec] = field(default_factory=list[TaskSpec])
     cells: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     refused: dict[str, str] = field(default_factory=dict[str, str])
 
 
-def place_cells(tasks: Iterable[TaskSpec], known: Mapping[str, tuple[TaskSpec, ...]]) -> PlacedCells:
-    """Replaces each task that `known` has cells for, if their names are unique and the run has room for them."""
+def place_cells(tasks: Iterable[TaskSpec], expansions: Mapping[str, tuple[TaskSpec, ...]]) -> PlacedCells:
+    """Replace each task in `expansions` with its combinations, if their ids are unique and the task limit allows."""
     tasks = tuple(tasks)
-    placed, ids, count = PlacedCells(), {task.id for task in tasks}, len(tasks)
+    expanded, ids, count = PlacedCells(), {task.id for task in tasks}, len(tasks)
     for task in tasks:
-        cells = tuple(_cell(cell, task) for cell in known.get(task.id, ()))
-        new = {cell.id for cell in cells}
-        if not cells:
-            placed.tasks.append(task)
-        elif why := _objection(cells, new, ids, count - 1):
-            placed.tasks.append(task)
-            placed.refused[task.id] = why
+        combinations = tuple(_cell(combination, task) for combination in expansions.get(task.id, ()))
+        new_ids = {combination.id for combination in combinations}
+        if not combinations:
+            expanded.tasks.append(task)
+        elif error := _objection(combinations, new_ids, ids, count - 1):
+            expanded.tasks.append(task)
+            expanded.refused[task.id] = error
         else:
-            placed.tasks += cells
-            placed.cells[task.id] = tuple(cell.id for cell in cells)
-            ids |= new
-            count += len(cells) - 1
-    return placed
+            expanded.tasks += combinations
+            expanded.cells[task.id] = tuple(combination.id for combination in combinations)
+            ids |= new_ids
+            count += len(combinations) - 1
+    return expanded
 
 
-def _cell(cell: TaskSpec, place: TaskSpec) -> TaskSpec:
-    """Adds to a cell the values that it takes over from its job."""
-    conditional = place.conditional or cell.conditional
-    return replace(cell, job=place.job, needs=place.needs, conditional=conditional, deferred=False)
+def _cell(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:
+    """Return the combination with the fields that it inherits from its deferred task."""
+    conditional = deferred_task.conditional or combination.conditional
+    return replace(
+        combination, job=deferred_task.job, needs=deferred_task.needs, conditional=conditional, deferred=False
+    )
 
 
-def _objection(cells: tuple[TaskSpec, ...], new: set[str], ids: set[str], count: int) -> str:
-    # A cell with the id of a task that was replaced, its own included, would take over what was said of that.
-    if len(new) < len(cells) or new & ids:
-        return "two tasks of the run would have the same name"
-    if count + len(cells) > TASKS_MAX:
-        return f"with its {len(cells)} jobs the run would have more than {TASKS_MAX}; submit it with --placement run"
+def _objection(combinations: tuple[TaskSpec, ...], new_ids: set[str], ids: set[str], count: int) -> str:
+    # A combination that reused the id of a replaced task, even its own deferred task, would inherit that task's ops.
+    if len(new_ids) < len(combinations) or new_ids & ids:
+        return "two tasks in the run would have the same name"
+    if count + len(combinations) > TASKS_MAX:
+        return (
+            f"expanding it into {len(combinations)} jobs would exceed the limit of {TASKS_MAX} per run; submit the run "
+            "with --placement run"
+        )
     return ""

@@ -1,8 +1,9 @@
-"""Records the results of tasks, and finds those that are known without running the task.
+"""Builds the ops that record task results, and finds results that are determined without executing the task.
 
-A job may bring down every machine that takes it: it uses up the memory, or keeps the daemon from giving signs of life.
-A killed daemon cannot say so, but the next one on its machine can: it releases the claim with `stopped`. Once two
-members said that, the next one to claim the task records a failure instead of running it: older peers understand that.
+A job can take down every machine that runs it, by exhausting memory or starving the daemon's heartbeats. A killed
+daemon cannot report this, so its successor on the same machine releases the claim with `stopped`. Once two members have
+done so, the next peer to claim the task records a failure instead of executing it. Older releases understand that
+failure too.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,46 +26,50 @@ MEMBERS_STOPPED_MAX: Final = 2
 
 
 def report(claim: ClaimRecord) -> Release:
-    """Gives up a claim of this peer whose task ran when its last daemon was killed."""
-    reason = "the daemon was killed while it ran this job"
+    """Build the release of a claim whose task was running when the previous daemon was killed."""
+    reason = "the daemon was killed while running this job"
     return Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason, stopped=True)
 
 
-def given_up(run: Run, task: str, authority: Authority, name_of: Callable[[PeerId], str]) -> TaskResult | None:
-    """The failure of a task that is given up; None if it may run again."""
-    first: dict[PeerId, Header] = {}
+def given_up(run: Run, task: str, authority: Authority, get_name: Callable[[PeerId], str]) -> TaskResult | None:
+    """Return the failure of a task that has killed too many daemons, or None if it may run again."""
+    first_reports: dict[PeerId, Header] = {}
     for header in run.stops(task, authority):
-        first.setdefault(header.author, header)
-    if len(first) < MEMBERS_STOPPED_MAX:
+        first_reports.setdefault(header.author, header)
+    if len(first_reports) < MEMBERS_STOPPED_MAX:
         return None
-    one, other = list(first)[:MEMBERS_STOPPED_MAX]
+    first_peer, second_peer = list(first_reports)[:MEMBERS_STOPPED_MAX]
     reason = (
-        f"not tried a third time: the daemons of {name_of(one)} and {name_of(other)} were killed while they ran it. "
-        f"If the job was not to blame, run it again: coterie rerun {run.id} --failed"
+        f"not retried: the daemons on {get_name(first_peer)} and {get_name(second_peer)} were killed while "
+        f"running this job. If the job was not the cause, run it again: coterie rerun {run.id} --failed"
     )
-    at_ms = max(header.time_ms for header in first.values())
+    at_ms = max(header.time_ms for header in first_reports.values())
     return TaskResult("failure", started_ms=at_ms, ended_ms=at_ms, reason=reason)
 
 
 def record(claim: ClaimRecord, result: TaskResult) -> list[Op]:
-    """Returns the ops for the result of an attempt. The cells of a deferred task come first: no peer sees the result
-    without them."""
+    """Return the ops that record the result of an attempt.
+
+    The `expand` of a deferred task comes first, so that no peer sees the result without its matrix combinations.
+    """
     if not result.cells:
         return [_done(claim, result)]
     op = claim.op
     expand = Expand(op.run, op.task, op.attempt, claim.cid, result.cells)
-    if why := objection(expand):
-        reason = f"its {len(result.cells)} jobs can't be recorded: {why}; submit the run with --placement run"
+    if problem := objection(expand):
+        reason = f"cannot record its {len(result.cells)} jobs: {problem}; submit the run with --placement run"
         return [_done(claim, TaskResult("failure", log=result.log, reason=reason))]
     return [expand, _done(claim, result)]
 
 
 def give_back(run: Run, claim: ClaimRecord, reason: str) -> list[Op]:
-    """Gives up a claim whose task has begun, so that others may try. A worker's task that is to begin at most once has
-    failed instead: what the worker has done by then is not known."""
+    """Release the claim of a started task, so that other peers can retry it.
+
+    An at-most-once worker task fails instead, because it is unknown how much of it the worker has executed.
+    """
     once = run.submission is not None and run.submission.op.care == "at-most-once"
     if once and is_for_workers(run):
-        return record(claim, TaskResult("failure", reason=f"{reason}; it was to begin at most once"))
+        return record(claim, TaskResult("failure", reason=f"{reason}; not retried because the task is at-most-once"))
     return [Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason)]
 
 
@@ -88,21 +93,21 @@ def _done(claim: ClaimRecord, result: TaskResult) -> Done:
 
 
 class KnownResults:
-    """The results that tasks have without running: those kept by reruns, and failures of tasks that are given up."""
+    """Results that need no execution: those reused by a rerun, and failures of tasks that killed too many daemons."""
 
-    def __init__(self, state: State, name_of: Callable[[PeerId], str]) -> None:
+    def __init__(self, state: State, get_name: Callable[[PeerId], str]) -> None:
         self._state = state
-        self._name_of = name_of
-        self._rerun: tuple[RunId, Mapping[str, TaskResult]] | None = None  # the last one that was asked for
+        self._name_of = get_name
+        self._rerun: tuple[RunId, Mapping[str, TaskResult]] | None = None  # cache for the most recently queried rerun
 
     def of(self, key: TaskKey) -> TaskResult | None:
-        """The result of a task; None if the task has to run."""
+        """Return the predetermined result of a task, or None if the task must be executed."""
         run = self._state.run(key[0])
         if run is None or run.submission is None:
             return None
         if run.submission.op.rerun is not None:
             if self._rerun is None or self._rerun[0] != run.id:
                 self._rerun = (run.id, kept_results(run, self._state))
-            if (kept := self._rerun[1].get(key[1])) is not None:
-                return kept
+            if (reused := self._rerun[1].get(key[1])) is not None:
+                return reused
         return given_up(run, key[1], self._state.authority, self._name_of)

@@ -42,7 +42,7 @@ class CoterieQueries:
         return self._state.registrations
 
     def notes(self, topic: str) -> Mapping[str, Noted]:
-        """Returns the notes (replicated key-value entries) of a topic by key."""
+        """Return the notes (replicated key-value entries) of a topic by key."""
         return self._state.notes(topic)
 
     @property
@@ -56,7 +56,7 @@ class CoterieQueries:
         return self._state.removable_caches
 
     def references(self, blob: Cid) -> bool:
-        """Returns whether any event references a blob other than as a cache."""
+        """Return whether any event references a blob other than as a cache."""
         return self._state.names(blob)
 
     @property
@@ -66,25 +66,25 @@ class CoterieQueries:
         return key.secret if key else b""
 
     def aliases(self) -> Aliases:
-        """Returns the names under which the members currently find each other."""
+        """Return the names under which the members currently find each other."""
         return self._group_keys.aliases()
 
     def awaited_members(self) -> tuple[PeerId, ...]:
-        """Returns the offline members that may lack the group key and need a private rendezvous."""
+        """Return the offline members that may lack the group key and need a private rendezvous."""
         return self._group_keys.awaited()
 
     def inviting_key(self) -> SigningKey | None:
-        """Returns the key with which this peer signs invitations, if it has one."""
+        """Return the key with which this peer signs invitations, if it has one."""
         return self._inviting.get()
 
     def inviting_lineage(self) -> tuple[Event, ...]:
-        """Returns the entries that authorize `inviting_key`, genesis first. The key must exist."""
+        """Return the entries that authorize the key from `get_issuer_key`, genesis first. The key must exist."""
         return self._inviting.lineage()
 
     def accepts_invitations_of(self, peer: PeerId) -> bool:
-        """Returns whether a peer joined as an admin, so that all releases accept its invitations."""
+        """Return whether a peer joined as an admin, so that all releases accept its invitations."""
         return self._clock.invites(peer)
 
     def overused_invitations(self) -> list[list[Member]]:
-        """Returns the members admitted by each invitation that was used more often than it allows."""
+        """Return the members admitted by each invitation that was used more often than it allows."""
         return self._state.authority.overused()

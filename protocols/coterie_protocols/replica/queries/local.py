@@ -24,11 +24,11 @@ class LocalQueries:
     _twin: Twin
 
     def may(self, role: Role) -> bool:
-        """Returns whether this peer may act in a role."""
+        """Return whether this peer may act in a role."""
         return self._state.authority.may(self._me, role)
 
     def may_change(self, owners: Collection[PeerId]) -> bool:
-        """Returns whether this peer may cancel or replace something that belongs to `owners`."""
+        """Return whether this peer may cancel or replace something that belongs to `owners`."""
         return may_change(self._me, owners, self._state.authority)
 
     @property
@@ -62,10 +62,10 @@ class LocalQueries:
         return self._twin.machine
 
     def holds(self, claim: Cid) -> bool:
-        """Returns whether this peer still holds a claim."""
+        """Return whether this peer still holds a claim."""
         return claim in self._scheduler.held
 
     def has_task_for(self, worker: int, tags: Tags) -> bool:
-        """Returns whether a task has been assigned to a worker, or is open for its tags."""
+        """Return whether a task has been assigned to a worker, or is open for its tags."""
         workers = self._scheduler.claimer.workers
         return worker not in workers.here.waiting or bool(workers.fitting([tags]))

@@ -49,11 +49,11 @@ class LogQueries:
         return self._clock.bytes_of.total()
 
     def bytes_of(self, author: PeerId) -> int:
-        """Returns the total size of one author's events."""
+        """Return the total size of one author's events."""
         return self._clock.bytes_of[author]
 
     def digest(self) -> str:
-        """Returns a hash of the derived state, which is equal for equal sets of events."""
+        """Return a hash of the derived state, which is equal for equal sets of events."""
         return self._state.digest()
 
     @property
@@ -72,11 +72,11 @@ class LogQueries:
         return self._clock.cut.time_ms
 
     def pruning_blocker(self) -> Hindrance | None:
-        """Returns what prevents this peer from pruning old runs."""
+        """Return what prevents this peer from pruning old runs."""
         return self._forgetting.held_up_by()
 
     def invalidated_authors(self) -> list[PeerId]:
-        """Returns the former members that kept writing events after their removal."""
+        """Return the former members that kept writing events after their removal."""
         authority, frontier = self._state.authority, self.frontier
         tips = (self._clock.header(frontier[peer].cid) for peer in authority.former if peer in frontier)
         return [tip.author for tip in tips if tip is not None and authority.voids(tip)]

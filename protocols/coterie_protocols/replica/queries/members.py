@@ -16,7 +16,7 @@ from coterie_protocols.scheduling.state import State
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What this peer has observed of a peer."""
+    """The local view of another peer."""
 
     liveness: Liveness
     heard_at: float | None
@@ -61,49 +61,49 @@ class MemberQueries(Mapping[PeerId, Member]):
         return [peer for peer in self if self.is_online(peer)]
 
     def may(self, peer: PeerId, role: Role) -> bool:
-        """Returns whether a peer may act in a role."""
+        """Return whether a peer may act in a role."""
         return self._state.authority.may(peer, role)
 
     def with_role(self, *roles: Role) -> list[PeerId]:
-        """Returns the members that may act in at least one of the roles."""
+        """Return the members that may act in at least one of the roles."""
         return [peer for peer in self if any(self.may(peer, role) for role in roles)]
 
     def name_of(self, peer: PeerId) -> str:
-        """Returns the latest known name of a current or former member."""
+        """Return the latest known name of a current or former member."""
         return self._scheduler.name_of(peer)
 
     def names(self) -> dict[str, str]:
-        """Returns the names of all members by peer ID."""
+        """Return the names of all members by peer ID."""
         return {peer: self.name_of(peer) for peer in self}
 
     def has_name(self, peer: PeerId) -> bool:
-        """Returns False for a founder that has not published a name yet: its entry names only the coterie."""
+        """Return False for a founder that has not published a name yet: its entry names only the coterie."""
         is_published = self._presence.sighting(peer).announcement or self._state.noted_name(peer)
         return bool(is_published) or not self._state.is_founder(peer)
 
     def invited_labels(self, peer: PeerId) -> tuple[str, ...]:
-        """Returns the labels that a member received with its invitation."""
+        """Return the labels that a member received with its invitation."""
         entry = self._credentials.entry_of(peer).ops[0]
         return entry.certificate.labels if isinstance(entry, Join) else ()
 
     def is_alive(self, peer: PeerId) -> bool:
-        """Returns whether the failure detector considers a remote peer alive, connected or not."""
+        """Return whether the failure detector considers a remote peer alive, connected or not."""
         return self._presence.alive(peer)
 
     def is_online(self, peer: PeerId) -> bool:
-        """Returns whether a peer is this peer or is considered alive."""
+        """Return whether a peer is this peer or is considered alive."""
         return peer == self._me or self.is_alive(peer)
 
     def status(self, peer: PeerId) -> PeerStatus:
-        """Returns what this peer has observed of a peer."""
-        sighting = self._presence.sighting(peer)
-        announcement = sighting.announcement
+        """Return the local view of a peer."""
+        observed = self._presence.sighting(peer)
+        announcement = observed.announcement
         announced = announcement.addresses if announcement else ()
         return PeerStatus(
             liveness=self._presence.liveness(peer),
-            heard_at=sighting.heard_at,
-            ahead_ms=sighting.ahead_ms,
+            heard_at=observed.heard_at,
+            ahead_ms=observed.ahead_ms,
             addresses=self._announcer.addresses if peer == self._me else announced,
             version=announcement.version if announcement else None,
-            is_missing=sighting.gone and not (announcement and announcement.leaving),
+            is_missing=observed.gone and not (announcement and announcement.leaving),
         )

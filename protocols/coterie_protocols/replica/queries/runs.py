@@ -42,103 +42,103 @@ class RunQueries:
         return self._state.authority
 
     def get(self, id: RunId) -> Run | None:
-        """Returns the run with this ID, if its submitter was allowed to submit it."""
+        """Return the run with this ID, if its submitter was allowed to submit it."""
         return self._state.run(id)
 
     def find(self, name: str) -> list[Run]:
-        """Returns the runs whose IDs start with `name`, or else those with that numeric ID."""
+        """Return the runs whose IDs start with `name`, or else those with that numeric ID."""
         return runs_named(name, self.all)
 
     def for_trigger(self, key: Occasion) -> Run | None:
-        """Returns the run that counts for a trigger key."""
+        """Return the winning run for a trigger key."""
         return self._state.run_for(key)
 
     def for_workflow(self, name: str) -> tuple[Run, ...]:
-        """Returns the triggered runs of a registered workflow, in order of arrival."""
+        """Return the triggered runs of a registered workflow, in order of arrival."""
         return self._state.runs_for(name)
 
     def next_number(self, repository: str, file: str) -> int:
-        """Returns the number of a workflow's next run. Pruned runs count."""
+        """Return the number of a workflow's next run. Pruned runs are included in the count."""
         return next_number(repository, file, self.all, self._state.forgotten_runs(repository, file))
 
     def status(self, run: Run) -> RunStatus:
-        """Returns the status of the run as a whole."""
+        """Return the status of the run as a whole."""
         return run.status(self._state.authority)
 
     def has_ended(self, run: Run) -> bool:
-        """Returns whether the run is neither queued nor running."""
+        """Return whether the run is neither queued nor running."""
         return run.has_ended(self._state.authority)
 
     def ended_ms(self, run: Run) -> int | None:
-        """Returns the Unix time at which the run ended, or None if it has not."""
+        """Return the Unix time at which the run ended, or None if it has not."""
         return run.ended_ms(self._state.authority)
 
     def cancellation(self, run: Run, task: str = "") -> tuple[Header, Cancel] | None:
-        """Returns the effective cancellation of the run, or of `task` alone."""
+        """Return the effective cancellation of the run or, if `task` is set, of only that task."""
         return run.cancellation(self._state.authority, task)
 
     def artifacts(self, run: Run) -> tuple[Artifact, ...]:
-        """Returns the newest artifact of each name."""
+        """Return the newest artifact of each name."""
         return run.artifacts(self._state.authority)
 
     def task(self, run: Run, task: str) -> TaskView:
-        """Returns a task, taking its needs and any cancellation into account."""
+        """Return a task, taking its needs and any cancellation into account."""
         return run.view(task, self._state.authority)
 
     def task_state(self, run: Run, task: str) -> TaskStanding:
-        """Returns the phase, claim and result of a task, regardless of other tasks."""
+        """Return the phase, claim and result of a task, regardless of other tasks."""
         return run.standing(task, self._state.authority)
 
     def result(self, run: Run, task: str) -> DoneRecord | None:
-        """Returns the accepted result of a task."""
+        """Return the accepted result of a task."""
         return self.task_state(run, task).done
 
     def results(self, run: Run) -> list[DoneRecord]:
-        """Returns the accepted results of all tasks of a run."""
+        """Return the accepted results of all tasks of a run."""
         return [done for task in run.specs if (done := self.result(run, task)) is not None]
 
     def need_results(self, run: Run, spec: TaskSpec) -> Mapping[str, NeedResult]:
-        """Returns the `needs` context of a task."""
+        """Return the `needs` context of a task."""
         return run.need_results(spec, self._state.authority)
 
     def last_setback(self, run: Run, task: str) -> tuple[Header, str] | None:
-        """Returns the latest event by which an attempt was abandoned or failed, and the reason."""
+        """Return the latest event by which an attempt was abandoned or failed, and the reason."""
         return run.setback(task, self._state.authority)
 
     def ready_since_ms(self, run: Run, task: str) -> int:
-        """Returns the Unix time at which a task became ready: its submission, or the end of its last need."""
+        """Return the Unix time at which a task became ready: its submission, or the end of its last need."""
         needed = (self.task(run, need).done for need in run.specs[task].needs if need in run.specs)
         submitted = run.submission.header.time_ms if run.submission else 0
         return max([submitted, *(done.op.ended_ms for done in needed if done is not None)])
 
     def concurrency_wait(self, run: Run, spec: TaskSpec) -> str:
-        """Returns why a concurrency group blocks a ready task, or "" if none does."""
+        """Return why a concurrency group blocks a ready task, or "" if none does."""
         return self._state.groups.wait(run, spec, self._state.authority) if run.groups else ""
 
     def pending_approvals(self, run: Run) -> tuple[tuple[TaskSpec, Gate], ...]:
-        """Returns the tasks that are waiting only for an approval."""
+        """Return the tasks that are waiting only for an approval."""
         return asking(run, self._state.authority)
 
     def approval(self, run: Run, task: str) -> tuple[Gate, DoneRecord] | None:
-        """Returns the gate that a task passed, and the approver's result."""
+        """Return the gate that a task passed, and the approver's result."""
         return approval_of(run, task, self._state.authority)
 
     def original(self, run: Run) -> Run:
-        """Returns the first run in a chain of reruns."""
+        """Return the first run in a chain of reruns."""
         return reruns.first_try(run, self._state)
 
     def reused_from(self, run: Run, task: str) -> Run | None:
-        """Returns the earlier run that executed a task whose result this rerun reuses."""
+        """Return the earlier run that executed a task whose result this rerun reuses."""
         return reruns.kept_from(run, task, self._state)
 
     def next_attempt(self, run: Run) -> int:
-        """Returns the attempt number of the next rerun."""
+        """Return the attempt number of the next rerun."""
         return reruns.next_attempt(run, self._state)
 
     def tasks_to_rerun(self, run: Run, rerun: Rerun) -> set[str]:
-        """Returns the tasks that a rerun would execute again."""
+        """Return the tasks that a rerun would execute again."""
         return reruns.tasks_again(run, rerun, self._state.authority)
 
     def rerun_specs(self, specs: Iterable[TaskSpec], run: Run, rerun: Rerun) -> tuple[TaskSpec, ...]:
-        """Returns `specs` adjusted for a rerun of `run`."""
+        """Return `specs` adjusted for a rerun of `run`."""
         return reruns.repeated_tasks(specs, run, rerun, self._state.authority)
