@@ -1,11 +1,11 @@
-"""The programming interfaces of earlier libraries on the real thing: `from coterie.p2p import ...`, docs/p2p.md.
+"""Compatibility layer that implements the APIs of earlier libraries on top of Coterie. See docs/p2p.md.
 
-Nothing here decides what the coterie, its clock or the engine decide. Each module loads on first use.
+Scheduling, clock and execution logic is delegated to the rest of Coterie. Modules are imported on first use.
 """
 
 from coterie import load_name
 
-TYPE_CHECKING = False  # as checkers understand it, see coterie/__init__.py
+TYPE_CHECKING = False  # Recognized by type checkers; see coterie/__init__.py.
 
 if TYPE_CHECKING:
     from coterie.p2p.bootstrap import (
@@ -119,10 +119,10 @@ _MODULE_OF = {name: f"{__name__}.{module}" for module, names in _NAMES.items() f
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """The name, imported now and kept."""
+        """Import and cache a public name on first access."""
         return load_name(__name__, _MODULE_OF, name)
 
 
 def __dir__() -> list[str]:
-    """Lists the names that completion offers."""
+    """List the public names, for tab completion."""
     return sorted({*globals(), *__all__})

@@ -1,4 +1,4 @@
-"""`coterie github autoscaler`: `coterie github runners` by the command of earlier tools, beside tasks for workers."""
+"""`coterie github autoscaler`: compatibility command that combines `coterie github runners` with worker tasks."""
 
 import os
 import threading
@@ -33,13 +33,13 @@ STOP_S_MAX = 30.0
     default=60,
     show_default=True,
     metavar="SECONDS",
-    help="The time between two looks for tagged workflows. Jobs of the queue are heard of at once.",
+    help="Interval between polls for tagged workflows. Queued GitHub jobs are detected immediately.",
 )
-@click.option("--max-runners", type=click.IntRange(1, RUNNERS_MAX), metavar="N", help="[default: one a CPU]")
-@click.option("--no-p2p", is_flag=True, help="Look for no tagged workflows, and keep no runners for them.")
-@click.option("--label", default="coterie", show_default=True, help="The label that jobs name in runs-on.")
+@click.option("--max-runners", type=click.IntRange(1, RUNNERS_MAX), metavar="N", help="[default: one per CPU]")
+@click.option("--no-p2p", is_flag=True, help="Do not poll for tagged workflows or reserve runners for them.")
+@click.option("--label", default="coterie", show_default=True, help="Runner label for jobs to use in runs-on.")
 @runner_dir_option
-@click.option("--since-days", type=int, hidden=True, help="Has no effect: the queue tells which jobs wait.")
+@click.option("--since-days", type=int, hidden=True, help="Ignored; pending jobs are read from the queue.")
 def autoscaler(
     socket: Path | None,
     as_json: bool,
@@ -51,9 +51,10 @@ def autoscaler(
     runner_dir: Path | None,
     since_days: int | None,
 ) -> None:
-    """Run jobs that wait at GitHub here, and hand tagged workflows to workers, until Ctrl-C.
+    """Run queued GitHub jobs on this machine and submit tagged workflows to workers, until Ctrl-C.
 
-    While tasks for workers wait, they keep up to half of the runners free. `coterie github runners` has more options.
+    Up to half of the runners are reserved while worker tasks are pending. See `coterie github runners` for more
+    options.
     """
     from coterie.forge.runners.places import LentRunners
     from coterie.local.lending import Telling, lend_here
@@ -61,13 +62,13 @@ def autoscaler(
     del since_days
     service, client = discovery_service(socket, owner, interval), client_of(socket)
     slots = max_runners or os.cpu_count() or 1
-    lent = LentRunners(owner or service.own_name(), label, slots, shares=not no_p2p)
+    runners = LentRunners(owner or service.own_name(), label, slots, shares=not no_p2p)
 
-    def waiting() -> int:
-        """Tells what is to run here beside the jobs of the queue."""
+    def count_pending() -> int:
+        """Count the local jobs and tasks that compete with GitHub's queue for runners."""
         return jobs_of_daemon(client) + int(service.scheduler.get_status()["pending_tasks"])
 
-    def tell(report: "KeeperReport") -> None:
+    def print_report(report: "KeeperReport") -> None:
         tasks = service.scheduler.get_status()
         if as_json:
             print_json({"schema": "coterie.p2p-autoscaler/1", "queue": asdict(report), "tasks": tasks})
@@ -76,13 +77,15 @@ def autoscaler(
 
     program = runner_dir and runner_dir.resolve()
     with _looking(None if no_p2p else service):
-        lend_here(lent, program, slots, waiting, Telling(print_runner if as_json else say_runner, tell))
+        lend_here(
+            runners, program, slots, count_pending, Telling(print_runner if as_json else say_runner, print_report)
+        )
 
 
 def round_of(report: "KeeperReport", tasks: dict[str, Any], slots: int, no_p2p: bool) -> str:
-    """One line about both sides: what waits, and how many runners each may have."""
+    """Format a one-line summary of the pending work and runner allocation for GitHub and for workers."""
     if report.problem or not report.listening:
-        return f"GitHub: {report.problem or 'asking for the queue'}"
+        return f"GitHub: {report.problem or 'connecting to the job queue'}"
     queue = f"GitHub: {report.demand} jobs, {report.running} running, {report.capacity} runners"
     if no_p2p:
         return queue
@@ -92,29 +95,29 @@ def round_of(report: "KeeperReport", tasks: dict[str, Any], slots: int, no_p2p: 
 
 @contextmanager
 def _looking(service: "P2PWorkflowDiscoveryService | None") -> Generator[None]:
-    """Looks for tagged workflows in a thread of its own while the block runs."""
+    """Poll for tagged workflows in a background thread for the duration of the context."""
     if service is None:
         yield
         return
-    looking = threading.Thread(target=_look, args=(service,), daemon=True)
-    looking.start()
+    thread = threading.Thread(target=_look, args=(service,), daemon=True)
+    thread.start()
     try:
         yield
     finally:
         service.stop()
-        looking.join(STOP_S_MAX)
+        thread.join(STOP_S_MAX)
 
 
 def _look(service: "P2PWorkflowDiscoveryService") -> None:
-    """Looks until the service is stopped; tells each problem once."""
-    told = [""]
+    """Poll until the service is stopped, printing a repeated error only once."""
+    last_problem = [""]
 
-    def tell(stats: dict[str, Any]) -> None:
-        if stats["problem"] and stats["problem"] != told[0]:
+    def report_problem(stats: dict[str, Any]) -> None:
+        if stats["problem"] and stats["problem"] != last_problem[0]:
             say(f"tagged workflows: {stats['problem']}")
-        told[0] = stats["problem"]
+        last_problem[0] = stats["problem"]
 
     try:
-        service.start(tell)
+        service.start(report_problem)
     except UserError as error:
-        say(f"no look for tagged workflows: {error.message}")
+        say(f"cannot poll for tagged workflows: {error.message}")

@@ -1,4 +1,4 @@
-"""`BootstrapSystem`, `PublicIPDetector`, `NATHelper`: how this machine finds others, as its daemon knows it."""
+"""`BootstrapSystem`, `PublicIPDetector` and `NATHelper`: peer discovery and network details from the daemon."""
 
 from collections.abc import Generator
 from dataclasses import dataclass, field
@@ -17,25 +17,27 @@ NAMES: Final = ("ip4", "ip6", "dns", "dns4", "dns6")
 
 
 class Answer(str):
-    """A text that is empty where nothing is known. Scripts that `await` it get `value`, and so do those that don't."""
+    """A result that works with or without `await`.
+
+    Used directly, it is a string that is empty if the result is unknown. Awaiting it returns `value`.
+    """
 
     __slots__ = ("value",)
     value: str | bool | None
 
     def __new__(cls, value: str | bool | None) -> "Answer":
-        """`value` is what is awaited."""
-        answer = super().__new__(cls, value or "")
-        answer.value = value
-        return answer
+        result = super().__new__(cls, value or "")
+        result.value = value
+        return result
 
     def __await__(self) -> Generator[Any, None, Any]:
-        """Takes no time: the daemon knew it already."""
+        """Return `value` without suspending."""
         return self.value
-        yield  # what makes it awaitable
+        yield  # Makes this method a generator.
 
 
 class BootstrapMethod(StrEnum):
-    """Ways to find others."""
+    """A peer discovery method."""
 
     IPFS_BOOTSTRAP = "ipfs_bootstrap"
     CUSTOM_SERVER = "custom_server"
@@ -46,7 +48,7 @@ class BootstrapMethod(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BootstrapNode:
-    """A node that others can be found through. Lower `priority` is tried sooner, for `timeout` seconds at most."""
+    """A node used to discover peers. Lower `priority` values are tried first; `timeout` is in seconds."""
 
     multiaddr: str
     method: str = BootstrapMethod.CUSTOM_SERVER
@@ -56,9 +58,9 @@ class BootstrapNode:
 
 
 class BootstrapSystem:
-    """Has the daemon look for members, and tries the nodes that a program names, a few at a time.
+    """Peer discovery that triggers the daemon's own search and probes custom nodes with limited concurrency.
 
-    A node that answers is known to be there. So that the daemon uses it, name it in the setting `bootstrap`.
+    Probing only checks that a node is reachable. To make the daemon use it, add it to the `bootstrap` setting.
     """
 
     def __init__(self, max_concurrent_attempts: int = 3) -> None:
@@ -67,111 +69,118 @@ class BootstrapSystem:
         self._tried: list[dict[str, Any]] = []
 
     def add_custom_server(self, multiaddr: str, priority: int = 3, timeout: float = 10.0) -> None:
-        """Adds a node by its address, such as /ip4/192.168.1.2/tcp/4001."""
+        """Add a node by its multiaddr, such as /ip4/192.168.1.2/tcp/4001."""
         self.add_bootstrap_node(BootstrapNode(multiaddr, priority=priority, timeout=timeout))
 
     def add_bootstrap_node(self, node: BootstrapNode) -> None:
-        """Adds a node."""
+        """Add a node for `bootstrap` to probe."""
         self.nodes.append(node)
 
-    async def bootstrap(self, max_nodes: int | None = 5, timeout: float = 30.0) -> dict[str, Any]:  # noqa: ASYNC109 - as they have it
-        """Looks for others for `timeout` seconds at most; of the nodes that were added it tries `max_nodes`."""
-        began, before = perf_counter(), len(self._tried)
-        room = anyio.Semaphore(self._room)
+    async def bootstrap(self, max_nodes: int | None = 5, timeout: float = 30.0) -> dict[str, Any]:  # noqa: ASYNC109 - required for compatibility
+        """Search for peers for at most `timeout` seconds, probing up to `max_nodes` of the added nodes."""
+        start_time, first_attempt = perf_counter(), len(self._tried)
+        semaphore = anyio.Semaphore(self._room)
         with anyio.move_on_after(timeout):
             await self._ask_daemon()
             async with anyio.create_task_group() as tasks:
                 for node in sorted(self.nodes, key=lambda node: node.priority)[:max_nodes]:
-                    tasks.start_soon(self._try, node, room)
+                    tasks.start_soon(self._try, node, semaphore)
         return {
-            "success": self._answered(before) > 0,
+            "success": self._answered(first_attempt) > 0,
             "public_ip": PublicIPDetector().get_public_ip().value,
             "nat_type": str(NATHelper.detect_nat_type()),
-            "successful_nodes": self._answered(before),
-            "total_attempts": len(self._tried) - before,
-            "execution_time": perf_counter() - began,
+            "successful_nodes": self._answered(first_attempt),
+            "total_attempts": len(self._tried) - first_attempt,
+            "execution_time": perf_counter() - start_time,
         }
 
     def get_bootstrap_history(self) -> list[dict[str, Any]]:
-        """Lists the tries: `multiaddr`, `status` (success, failed or timeout), `duration` in seconds, and `error`."""
-        return [dict(each) for each in self._tried]
+        """Return all attempts, each with `multiaddr`, `status` (success, failed or timeout), `duration` in seconds and
+        `error`.
+        """
+        return [dict(attempt) for attempt in self._tried]
 
     def _answered(self, since: int) -> int:
-        return sum(each["status"] == "success" for each in self._tried[since:])
+        return sum(attempt["status"] == "success" for attempt in self._tried[since:])
 
     async def _ask_daemon(self) -> None:
         client = find_client(None)
         try:
-            found = await run_sync(client.bootstrap, abandon_on_cancel=True)
+            report = await run_sync(client.bootstrap, abandon_on_cancel=True)
         except UserError:
-            return  # without a daemon there are the program's own nodes
-        for each in found["tries"]:
-            if each["address"]:
-                status = "success" if each["outcome"] == "connected" else "failed"
-                self._note(each["address"], each["method"], status, each["duration_s"], each["reason"])
+            return  # Without a daemon, only the custom nodes are probed.
+        for attempt in report["tries"]:
+            if attempt["address"]:
+                status = "success" if attempt["outcome"] == "connected" else "failed"
+                self._note(attempt["address"], attempt["method"], status, attempt["duration_s"], attempt["reason"])
 
-    async def _try(self, node: BootstrapNode, room: anyio.Semaphore) -> None:
-        async with room:
-            began, status, error = perf_counter(), "timeout", ""
+    async def _try(self, node: BootstrapNode, semaphore: anyio.Semaphore) -> None:
+        async with semaphore:
+            start_time, status, error = perf_counter(), "timeout", ""
             try:
                 host, port = _host_and_port(node.multiaddr)
                 with anyio.move_on_after(node.timeout):
                     async with await anyio.connect_tcp(host, port):
                         status = "success"
-            except (OSError, ValueError) as refusal:
-                status, error = "failed", str(refusal)
+            except (OSError, ValueError) as connect_error:
+                status, error = "failed", str(connect_error)
             finally:
-                self._note(node.multiaddr, str(node.method), status, perf_counter() - began, error)
+                self._note(node.multiaddr, str(node.method), status, perf_counter() - start_time, error)
 
     def _note(self, multiaddr: str, method: str, status: str, duration: float, error: str) -> None:
-        told = {"multiaddr": multiaddr, "method": method, "status": status, "duration": duration, "error": error}
-        self._tried.append(told)
+        attempt = {"multiaddr": multiaddr, "method": method, "status": status, "duration": duration, "error": error}
+        self._tried.append(attempt)
 
 
 @cache
 def get_bootstrap_system() -> BootstrapSystem:
-    """The one of this process."""
+    """Return the process-wide instance."""
     return BootstrapSystem()
 
 
 class PublicIPDetector:
-    """Tells this machine's address as others see it. The daemon asks the services that its settings name."""
+    """Access to this machine's public IP address, which the daemon looks up using the configured services."""
 
     def get_public_ip(self, prefer_ipv6: bool = False, force_refresh: bool = False) -> Answer:
-        """The address that the daemon found out, which renews it by itself; None to those who await it, else empty,
-        where there is none."""
-        found = _network("public_ip")
+        """Return the address last detected by the daemon, which refreshes it automatically.
+
+        If it is unknown, the result is an empty string, or None when awaited.
+        """
+        addresses = _network("public_ip")
         kinds = ("ipv6", "ipv4") if prefer_ipv6 else ("ipv4", "ipv6")
-        return Answer(next((found[kind] for kind in kinds if found.get(kind)), None))
+        return Answer(next((addresses[kind] for kind in kinds if addresses.get(kind)), None))
 
 
 class NATHelper:
-    """Tells how the router of this machine treats connections."""
+    """Access to the daemon's NAT detection and port mapping status."""
 
     @staticmethod
     def detect_nat_type() -> Answer:
-        """open, cone, symmetric or unknown."""
+        """Return the NAT type: open, cone, symmetric or unknown."""
         return Answer(_network("nat").get("nat", "unknown"))
 
     @staticmethod
     def request_port_mapping(
         internal_port: int, external_port: int, protocol: str = "tcp", lifetime: int = 3600
     ) -> Answer:
-        """Does the router forward this port? The daemon has it forward its own, and keeps that alive; no others."""
+        """Return whether the router forwards this port.
+
+        No mapping is created: the daemon only maps and renews its own port.
+        """
         external = _network("mapping").get("external") or ""
         return Answer(protocol.lower() == "tcp" and external.endswith(f":{external_port}"))
 
 
-def _network(part: str) -> dict[str, Any]:
-    """A part of the daemon's report on its network; empty without a daemon."""
+def _network(section: str) -> dict[str, Any]:
+    """Return a section of the daemon's network report, or an empty dict if no daemon is running."""
     try:
-        return cast(dict[str, Any], find_client(None).network()["report"].get(part) or {})
+        return cast(dict[str, Any], find_client(None).network()["report"].get(section) or {})
     except DaemonNotRunning:
         return {}
 
 
 def _host_and_port(multiaddr: str) -> tuple[str, int]:
-    """Raises ValueError for an address that is not of TCP."""
+    """Return the host and port. Raise ValueError if `multiaddr` is not a TCP address."""
     parts = str(multiaddr).strip("/").split("/")
     if len(parts) < 4 or parts[0] not in NAMES or parts[2] != "tcp":
         raise ValueError(f"{multiaddr!r} is not of the form /ip4/HOST/tcp/PORT")

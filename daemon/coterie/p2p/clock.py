@@ -1,4 +1,4 @@
-"""`MerkleClock(peer_id)`: entries of any data, each signed and chained to those before it."""
+"""`MerkleClock(peer_id)`: a signed, hash-chained log of arbitrary data."""
 
 import hashlib
 import json
@@ -15,15 +15,19 @@ from coterie_protocols.encoding import Cid, event_digest
 from coterie_protocols.errors import BadMessage
 
 DATA: Final = "data"
-"""The event of a submission that nobody carries out: an entry of this clock, its data being the plan."""
+"""Event name of a submission that is never executed and only stores a clock entry, with the data as its plan."""
 
 _BEFORE_ALL: Final = 2
-"""The Lamport time of a peer's entry; its first own word is 1 in this clock."""
+"""Lamport time of a peer's join event. Subtracting it gives the peer's first entry a logical clock of 1."""
 
 
 @dataclass(slots=True)
 class MerkleClockNode:
-    """An entry. `timestamp` is Unix seconds; `hash` is that of the signed event, `parent_hash` None for the first."""
+    """A clock entry.
+
+    `timestamp` is in Unix seconds, `hash` is the hash of the signed event, and `parent_hash` is None for the first
+    entry.
+    """
 
     timestamp: float
     peer_id: str
@@ -33,12 +37,12 @@ class MerkleClockNode:
     logical_clock: int
 
     def to_dict(self) -> dict[str, Any]:
-        """The same for JSON."""
+        """Return a JSON-serializable dict."""
         return asdict(self)
 
 
 class MerkleClock:
-    """A history that several peers write, each under its name, and that stays valid when it is merged."""
+    """A mergeable, verifiable history that several named peers can append to."""
 
     def __init__(self, peer_id: str = "local", *, node_id: str | None = None, ledger: Ledger | None = None) -> None:
         self.peer_id = peer_id if node_id is None else node_id
@@ -51,14 +55,14 @@ class MerkleClock:
 
     @property
     def node_id(self) -> str:
-        """The same as `peer_id`."""
+        """Alias of `peer_id`."""
         return self.peer_id
 
     @property
     def nodes(self) -> list[MerkleClockNode]:
         """All entries, parents first."""
         with self.ledger.turn():
-            if self._core is not self.ledger.clock:  # it was read anew
+            if self._core is not self.ledger.clock:  # The ledger was reloaded.
                 self._core, self._nodes, self._by_hash, self._read = self.ledger.clock, [], {}, 0
             events = self._core.events
             for event in events[self._read :]:
@@ -71,7 +75,7 @@ class MerkleClock:
 
     @property
     def logical_clock(self) -> int:
-        """The length of the longest chain, 0 in the beginning."""
+        """The length of the longest chain; 0 for an empty clock."""
         return max((node.logical_clock for node in self.nodes), default=0)
 
     @property
@@ -82,16 +86,16 @@ class MerkleClock:
 
     @property
     def merkle_root(self) -> str | None:
-        """A hash over all entries: equal for equal clocks. None in the beginning."""
+        """The hash of all entries, which is equal for equal clocks; None for an empty clock."""
         return self.get_hash() if self.nodes else None
 
     @property
     def vector(self) -> dict[str, int]:
-        """The number of entries by peer."""
+        """The number of entries per peer."""
         return {self.peer_id: 0, **Counter(node.peer_id for node in self.nodes)}
 
     def append(self, data: Any = None) -> MerkleClockNode:
-        """Writes an entry over all that is known. What is no JSON is kept as text."""
+        """Append an entry on top of all current heads. Data that is not JSON-serializable is stored as a string."""
         text = json_text(data)
         task = TaskSpec(DATA, DATA, (), ())
         entry = Submit("", DATA, cid_of_text(text), None, {}, 0.0, "job", "normal", 0, (task,))
@@ -102,40 +106,43 @@ class MerkleClock:
     tick = append
 
     def get_head(self) -> MerkleClockNode | None:
-        """The newest entry."""
+        """Return the newest entry, or None if the clock is empty."""
         return max(self.nodes, key=lambda node: (node.logical_clock, node.hash), default=None)
 
     def get_hash(self) -> str:
-        """A hash over all entries: equal for equal clocks."""
+        """Return the hash of all entries, which is equal for equal clocks."""
         return hashlib.sha256("".join(sorted(node.hash for node in self.nodes)).encode()).hexdigest()
 
     def merge(self, other: "MerkleClock") -> int:
-        """Takes over what `other` has and this one has not; returns how many entries that were."""
-        before = len(self.nodes)
+        """Add the missing entries from `other` and return how many were added."""
+        previous_count = len(self.nodes)
         self.ledger.merge(other.ledger)
-        return len(self.nodes) - before
+        return len(self.nodes) - previous_count
 
     update = merge
 
     def compare(self, other: "MerkleClock") -> int:
-        """-1 where `other` has all that this one has, and more; 1 the other way round; 0 else."""
-        ours, theirs = ({node.hash for node in clock.nodes} for clock in (self, other))
-        return (ours > theirs) - (ours < theirs)
+        """Return -1 if `other` is strictly ahead, 1 if this clock is, and 0 if they are equal or concurrent."""
+        local_hashes, other_hashes = ({node.hash for node in clock.nodes} for clock in (self, other))
+        return (local_hashes > other_hashes) - (local_hashes < other_hashes)
 
     def verify_chain(self) -> bool:
-        """Is every entry as it was written: signature, hash, parents and data?"""
+        """Return whether the signature, hash, parents and data of every entry are intact."""
         nodes = list(self.nodes)
         try:
             self.ledger.clock.verify()
         except BadMessage:
             return False
-        written = [self._node(event) for event in self.ledger.clock.events if _is_entry(event)]
-        return self._is_sound and nodes == written and all(map(self._has_its_text, self.ledger.clock.events))
+        expected_nodes = [self._node(event) for event in self.ledger.clock.events if _is_entry(event)]
+        return self._is_sound and nodes == expected_nodes and all(map(self._has_its_text, self.ledger.clock.events))
 
     def to_dict(self) -> dict[str, Any]:
-        """All of it for JSON. `events` are the signed bytes of the entries in hex, `texts` what else these name."""
+        """Return a JSON-serializable dict.
+
+        `events` holds the hex-encoded signed events, and `texts` any other payloads that they reference.
+        """
         events = self.ledger.clock.events
-        others = {cid for event in events if not _is_data(event) for cid in texts_named(event)}
+        payload_cids = {cid for event in events if not _is_data(event) for cid in texts_named(event)}
         return {
             "peer_id": self.peer_id,
             "node_id": self.peer_id,
@@ -145,12 +152,12 @@ class MerkleClock:
             "vector": self.vector,
             "nodes": [node.to_dict() for node in self.nodes],
             "events": [event.data.hex() for event in events],
-            "texts": {cid: self.ledger.text(cid) for cid in others},
+            "texts": {cid: self.ledger.text(cid) for cid in payload_cids},
         }
 
     @classmethod
     def from_dict(cls, value: Mapping[str, Any]) -> "MerkleClock":
-        """The clock that `to_dict` described; `verify_chain` tells whether it was changed meanwhile."""
+        """Restore a clock from the output of `to_dict`. Use `verify_chain` to detect tampering."""
         clock = cls(value["peer_id"])
         texts = {Cid(cid): str(text) for cid, text in value.get("texts", {}).items()}
         try:
@@ -175,7 +182,7 @@ class MerkleClock:
         )
 
     def _data(self, event: Event) -> Any:
-        """Returns what was appended; of other events the op, as the clock has it."""
+        """Return the data of an appended entry, or the serialized op of any other event."""
         if not _is_data(event):
             return op_to_value(event.ops[0])
         text = self.ledger.text(texts_named(event)[0])
@@ -187,7 +194,10 @@ class MerkleClock:
 
 
 def json_text(data: object) -> str:
-    """Data as the one JSON text that stands for it; what is no JSON becomes text, and what UTF-8 can't say a `?`."""
+    """Serialize data as canonical JSON.
+
+    Unsupported values become strings, and characters that UTF-8 cannot encode become `?`.
+    """
     try:
         plain = json.loads(json.dumps(data, default=str))
     except (TypeError, ValueError):
@@ -196,7 +206,7 @@ def json_text(data: object) -> str:
 
 
 def plain_text(value: object) -> str:
-    """A value as a text that UTF-8 can say."""
+    """Convert a value to a string, replacing characters that UTF-8 cannot encode."""
     return str(value).encode(errors="replace").decode()
 
 

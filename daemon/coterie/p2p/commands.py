@@ -1,4 +1,4 @@
-"""`coterie p2p`: workflows and peers, by the commands of earlier tools."""
+"""`coterie p2p`: compatibility commands for workflows and peers."""
 
 import json
 import os
@@ -22,24 +22,24 @@ STATUSES: Final = ("pending", "assigned", "in_progress", "completed", "failed", 
 
 
 class Json(click.ParamType[Any, str]):
-    """A value as JSON."""
+    """A command-line parameter in JSON format."""
 
     name = "json"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Reads the text; fails with a usage error."""
+        """Parse the value, failing with a usage error if it is invalid."""
         try:
             return json.loads(value)
         except ValueError as error:
-            self.fail(f"{value!r} is no JSON: {error}", param, ctx)
+            self.fail(f"{value!r} is not valid JSON: {error}", param, ctx)
 
 
 @click.group("p2p", cls=CommandGroup)
 def p2p() -> None:
-    """Submit and follow workflows by the commands of earlier peer-to-peer tools.
+    """Submit and track workflows with the commands of earlier peer-to-peer tools.
 
-    Where a daemon answers, its coterie runs them. P2P_PEER_ID is the name of this peer, P2P_DATA_DIR the folder that
-    keeps what programs carry out by themselves.
+    If a daemon is running, its coterie runs the workflows. P2P_PEER_ID sets this peer's name. P2P_DATA_DIR sets the
+    state directory for workflows that client programs execute themselves.
     """
 
 
@@ -51,13 +51,13 @@ def workflow() -> None:
 @workflow.command("submit", epilog="Example:  coterie p2p workflow submit scrape.yml --priority 2")
 @daemon_options
 @click.argument("file", type=WorkflowPath())
-@click.option("--name", help="What people call it.  [default: as the file says]")
-@click.option("--priority", type=float, default=5.0, show_default=True, help="Lower is sooner; 1.0 is critical.")
-@click.option("--inputs", type=Json(), default="{}", metavar="JSON", help="Its inputs: a JSON object.")
+@click.option("--name", help="Display name.  [default: the name in the file]")
+@click.option("--priority", type=float, default=5.0, show_default=True, help="Lower runs first; 1.0 is critical.")
+@click.option("--inputs", type=Json(), default="{}", metavar="JSON", help="Workflow inputs as a JSON object.")
 def submit(
     socket: Path | None, as_json: bool, file: Path, name: str | None, priority: float, inputs: Mapping[str, Any]
 ) -> None:
-    """Submit the workflow FILE, and print its id."""
+    """Submit the workflow FILE and print its ID."""
     if not isinstance(inputs, dict):
         raise UserError("--inputs must be a JSON object", """for example: --inputs '{"target": "prod"}'""")
     coordinator = _coordinator(socket)
@@ -65,20 +65,20 @@ def submit(
         id, _ = coordinator.submit(file.absolute(), name, inputs, priority, strict=True)
     except UserError as error:
         if "--input " in error.hint:
-            error.hint = """give inputs as one JSON object: --inputs '{"NAME": "VALUE"}'"""
+            error.hint = """pass inputs as one JSON object: --inputs '{"NAME": "VALUE"}'"""
         raise
     if as_json:
         _print_workflow(coordinator, id)
         return
     give(id)
-    if why := coordinator.why_alone:
-        say(f"{why}: it waits for a program that carries it out, or submit it again after `coterie up`")
+    if reason := coordinator.why_alone:
+        say(f"{reason}: the workflow is queued for a client program; run `coterie up` and resubmit to use a coterie")
 
 
 @workflow.command("assign", epilog="Example:  coterie p2p workflow assign --json")
 @daemon_options
 def assign(socket: Path | None, as_json: bool) -> None:
-    """Print the workflows that were assigned since the last time. It happens by itself."""
+    """Print the workflows assigned since the last call. Assignment is automatic."""
     assigned = _coordinator(socket).assign_workflows()
     if as_json:
         print_json({"schema": "coterie.p2p-assigned/1", "count": len(assigned), "assigned": assigned})
@@ -92,24 +92,24 @@ def assign(socket: Path | None, as_json: bool) -> None:
 def status(socket: Path | None, as_json: bool, id: str) -> None:
     """Show one workflow."""
     coordinator = _coordinator(socket)
-    found = _print_workflow(coordinator, id) if as_json else _known(coordinator, id)
+    details = _print_workflow(coordinator, id) if as_json else _known(coordinator, id)
     if not as_json:
-        print_fields({name: _time(value) if name.endswith("_at") else shown(value) for name, value in found.items()})
+        print_fields({name: _time(value) if name.endswith("_at") else shown(value) for name, value in details.items()})
 
 
 @workflow.command("list", epilog="Example:  coterie p2p workflow list --status failed")
 @daemon_options
-@click.option("--status", type=click.Choice(STATUSES), help="Only those with this status.")
-@click.option("--peer-id", metavar="NAME", help="Only those of this peer.")
+@click.option("--status", type=click.Choice(STATUSES), help="Filter by status.")
+@click.option("--peer-id", metavar="NAME", help="Filter by assigned peer.")
 def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str | None) -> None:
-    """List workflows, the oldest first."""
-    found = _coordinator(socket).list_workflows(status, peer_id)
+    """List workflows, oldest first."""
+    workflows = _coordinator(socket).list_workflows(status, peer_id)
     if as_json:
-        print_json({"schema": "coterie.p2p-workflows/1", "count": len(found), "workflows": found})
+        print_json({"schema": "coterie.p2p-workflows/1", "count": len(workflows), "workflows": workflows})
         return
     columns = ("workflow_id", "status", "priority", "assigned_peer", "name")
     print_table(
-        [name.replace("_", " ") for name in columns], [[shown(each[name]) for name in columns] for each in found]
+        [name.replace("_", " ") for name in columns], [[shown(entry[name]) for name in columns] for entry in workflows]
     )
 
 
@@ -117,17 +117,20 @@ def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str |
 @daemon_options
 @click.argument("id")
 @click.argument("status", type=click.Choice(STATUSES))
-@click.option("--result", type=Json(), metavar="JSON", help="What came of it.")
-@click.option("--error", help="What went wrong.")
+@click.option("--result", type=Json(), metavar="JSON", help="Result of the workflow.")
+@click.option("--error", help="Error message.")
 def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any, error: str | None) -> None:
-    """Say how far a program is with a workflow that it carries out.
+    """Update the status of a workflow that a client program executes.
 
-    Of what the coterie runs by itself the result is kept, and `cancelled` ends it; its status is that of the run.
+    A workflow that the coterie runs always has the status of its run: the result is recorded, and `cancelled` cancels
+    the run.
     """
     coordinator = _coordinator(socket)
-    found = _known(coordinator, id)
+    details = _known(coordinator, id)
     if not coordinator.update_workflow_status(id, status, result, error):
-        raise UserError(f"{id} has ended already: it is {found['status']}", "submit it again to run it again")
+        raise UserError(
+            f"{id} has already finished with status {details['status']}", "resubmit the workflow to run it again"
+        )
     if as_json:
         _print_workflow(coordinator, id)
     else:
@@ -136,14 +139,14 @@ def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any
 
 @p2p.group("peer", cls=CommandGroup)
 def peer() -> None:
-    """List the members of the coterie, and note names of others."""
+    """List the coterie's members and record the names of other peers."""
 
 
 @peer.command("add", epilog="Example:  coterie p2p peer add laptop")
 @daemon_options
 @click.argument("name")
 def add(socket: Path | None, as_json: bool, name: str) -> None:
-    """Note a peer's NAME, and say how that machine becomes a member."""
+    """Record the peer NAME and print how to make that machine a member."""
     advice = _coordinator(socket).peers.add(name)
     if as_json:
         print_json({"schema": "coterie.p2p-peer/1", "peer_id": name, "member": not advice})
@@ -155,12 +158,14 @@ def add(socket: Path | None, as_json: bool, name: str) -> None:
 @daemon_options
 @click.argument("name")
 def remove(socket: Path | None, as_json: bool, name: str) -> None:
-    """Forget a NAME that was added. Members stay members."""
+    """Remove a NAME recorded with `add`. Membership is not affected."""
     coordinator = _coordinator(socket)
     if not coordinator.remove_peer(name):
         if name in coordinator.peer_list:
-            raise UserError(f"{name} is a member, and stays one", "it gets no work while its daemon is stopped")
-        raise NotFound(f"no peer {name!r}", "see them: coterie p2p peer list")
+            raise UserError(
+                f"cannot remove {name}: it is a member of the coterie", "stop its daemon to keep it from receiving work"
+            )
+        raise NotFound(f"peer {name!r} not found", "list peers with `coterie p2p peer list`")
     if as_json:
         print_json({"schema": "coterie.p2p-peer/1", "peer_id": name, "member": False})
 
@@ -179,12 +184,12 @@ def peers(socket: Path | None, as_json: bool) -> None:
 @p2p.command("stats", epilog="Example:  coterie p2p stats --json")
 @daemon_options
 def stats(socket: Path | None, as_json: bool) -> None:
-    """Count workflows and peers."""
-    found = _coordinator(socket).get_stats()
+    """Show workflow and peer counts."""
+    counts = _coordinator(socket).get_stats()
     if as_json:
-        print_json({"schema": "coterie.p2p-stats/1", **found})
+        print_json({"schema": "coterie.p2p-stats/1", **counts})
     else:
-        print_fields({name.replace("_", " "): shown(value) for name, value in found.items()})
+        print_fields({name.replace("_", " "): shown(value) for name, value in counts.items()})
 
 
 def _coordinator(socket: Path | None) -> "P2PWorkflowCoordinator":
@@ -195,22 +200,22 @@ def _coordinator(socket: Path | None) -> "P2PWorkflowCoordinator":
 
 
 def chosen_socket(socket: Path | None) -> Path | None:
-    """The socket of a command's `--socket`, else that before the subcommand."""
-    chosen: Path | None = socket or click.get_current_context().find_root().params.get("socket")
-    return chosen
+    """Return the subcommand's `--socket`, falling back to the global option."""
+    path: Path | None = socket or click.get_current_context().find_root().params.get("socket")
+    return path
 
 
 def _known(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
-    found = coordinator.get_workflow_status(id)
-    if found is None:
-        raise NotFound(f"no workflow {id!r}", "see them: coterie p2p workflow list")
-    return found
+    details = coordinator.get_workflow_status(id)
+    if details is None:
+        raise NotFound(f"workflow {id!r} not found", "list workflows with `coterie p2p workflow list`")
+    return details
 
 
 def _print_workflow(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
-    found = _known(coordinator, id)
-    print_json({"schema": "coterie.p2p-workflow/1", **found})
-    return found
+    details = _known(coordinator, id)
+    print_json({"schema": "coterie.p2p-workflow/1", **details})
+    return details
 
 
 def _time(seconds: float | None) -> str:
@@ -220,7 +225,7 @@ def _time(seconds: float | None) -> str:
 
 
 def shown(value: object) -> str:
-    """A value for people: nothing for None, and words as they are."""
+    """Format a value for display: strings unchanged, None and empty containers as "", anything else as JSON."""
     if value is None or value == {} or value == []:
         return ""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

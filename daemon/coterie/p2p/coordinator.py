@@ -1,4 +1,4 @@
-"""`P2PWorkflowCoordinator`: workflows on the coterie of a running daemon, or without one in this program's own."""
+"""`P2PWorkflowCoordinator`: workflows on a running daemon's coterie, or on a program-local one without a daemon."""
 
 import os
 import warnings
@@ -27,19 +27,19 @@ from coterie_protocols.errors import UserError
 DATA_DIR_VARIABLE: Final = "P2P_DATA_DIR"
 
 
-def state_dir(given: str | Path | None = None) -> Path:
-    """The folder with the state of programs: `given`, else P2P_DATA_DIR, else beside the data of the user's daemon."""
-    chosen = given or os.environ.get(DATA_DIR_VARIABLE) or user_data_dir().with_name("coterie-p2p")
-    return Path(chosen).expanduser()
+def state_dir(directory: str | Path | None = None) -> Path:
+    """Return `directory`, or else P2P_DATA_DIR, or else a sibling of the user's daemon data directory."""
+    path = directory or os.environ.get(DATA_DIR_VARIABLE) or user_data_dir().with_name("coterie-p2p")
+    return Path(path).expanduser()
 
 
 class P2PWorkflowCoordinator:
-    """Submits workflows, and tells what became of them. `peer_id` is a name for people.
+    """Client for submitting and tracking workflows. `peer_id` is a display name.
 
-    Where a daemon answers, its coterie runs them by itself. Those that it can't run, and all of them without a daemon,
-    are for programs: see `get_my_workflows`. The same name and directory find their state again.
-    `enable_auto_sync=False` leaves the daemon alone. `for_parent`: what is claimed stays with the script that started
-    this process, not with the process.
+    If a daemon is running, its coterie runs the workflows. Workflows that it cannot run, and all workflows when there
+    is no daemon, are left for client programs to execute; see `get_my_workflows`. State persists per name and
+    directory. With `enable_auto_sync=False` the daemon is not used. With `for_parent`, claims belong to the parent
+    process instead of this one.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class P2PWorkflowCoordinator:
 
     @property
     def why_alone(self) -> str:
-        """The reason why no coterie runs the workflows; empty where a daemon answers."""
+        """The reason why no coterie runs the workflows; empty if a daemon is available."""
         return self._book.why_alone if self._book.runs() is None else ""
 
     # --- workflows ---
@@ -73,10 +73,13 @@ class P2PWorkflowCoordinator:
         inputs: Mapping[str, Any] | None = None,
         priority: float | None = None,
     ) -> str:
-        """Submits a workflow, by its path or its text, and returns its id. Lower is sooner, from 1.0 (critical) on."""
-        id, note = self.submit(workflow_file, name, inputs, priority)
-        if note:
-            warnings.warn(note, stacklevel=2)
+        """Submit a workflow, given as a path or YAML text, and return its ID.
+
+        Lower priorities run first; 1.0 is critical.
+        """
+        id, warning = self.submit(workflow_file, name, inputs, priority)
+        if warning:
+            warnings.warn(warning, stacklevel=2)
         return id
 
     def submit(
@@ -88,112 +91,115 @@ class P2PWorkflowCoordinator:
         *,
         strict: bool = False,
     ) -> tuple[str, str]:
-        """The same; returns the id, and a warning, empty where all is well.
+        """Like `submit_workflow`, but return the ID together with a warning, which may be empty.
 
-        What the coterie can't run waits for a program. Where it is `strict` it is refused: raises UserError.
+        A workflow that the coterie cannot run is queued for a client program, or raises UserError if `strict` is set.
         """
         if not isinstance(inputs or {}, Mapping):
-            raise UserError("the inputs of a workflow must be a mapping", "for example {'target': 'prod'}")
+            raise UserError("workflow inputs must be a mapping", "for example {'target': 'prod'}")
         try:
-            found, problem = parse_workflow_file(workflow), ""
+            metadata, problem = parse_workflow_file(workflow), ""
         except UserError as error:
             if strict:
                 raise
-            found, problem = {"tags": [], "name": ""}, error.message
-        about: dict[str, Any] = {
-            "name": str(name or found["name"] or file_of(workflow) or "workflow"),
+            metadata, problem = {"tags": [], "name": ""}, error.message
+        details: dict[str, Any] = {
+            "name": str(name or metadata["name"] or file_of(workflow) or "workflow"),
             "workflow_file": str(workflow),
             "inputs": dict(inputs or {}),
             "priority": priority_of(priority),
-            "tags": found["tags"],
+            "tags": metadata["tags"],
         }
-        return self._book.submit(workflow, about, problem, strict)
+        return self._book.submit(workflow, details, problem, strict)
 
     def assign_workflows(self) -> list[str]:
-        """The ids of those that were assigned since the last call. Workflows for programs are claimed for this one."""
+        """Claim pending workflows for this program and return the IDs assigned since the last call."""
         return self._book.newly_assigned()
 
     def get_workflow_status(self, workflow_id: str) -> dict[str, Any] | None:
-        """A workflow as a mapping; None for an unknown id."""
-        found = self._book.find(workflow_id)
-        return None if found is None else found.to_dict()
+        """Return the workflow as a dict, or None if the ID is unknown."""
+        workflow = self._book.find(workflow_id)
+        return None if workflow is None else workflow.to_dict()
 
     def list_workflows(
         self, status: WorkflowStatus | str | None = None, peer_id: str | None = None
     ) -> list[dict[str, Any]]:
-        """All workflows, or those with a status or of a peer, the oldest first."""
-        found = [each for each in self._book.all() if status is None or each.status == status_of(status)]
-        return [each.to_dict() for each in found if peer_id is None or each.assigned_peer == peer_id]
+        """Return the workflows, oldest first, optionally filtered by status or assigned peer."""
+        workflows = [
+            workflow for workflow in self._book.all() if status is None or workflow.status == status_of(status)
+        ]
+        return [workflow.to_dict() for workflow in workflows if peer_id is None or workflow.assigned_peer == peer_id]
 
     def get_my_workflows(self) -> list[WorkflowTask]:
-        """The workflows of this peer. Those that are ASSIGNED wait for this program to carry them out."""
+        """Return this peer's workflows. The program is expected to execute those with the status ASSIGNED."""
         self._book.claim()
-        return [each for each in self._book.all() if each.assigned_peer == self.peer_id]
+        return [workflow for workflow in self._book.all() if workflow.assigned_peer == self.peer_id]
 
     def update_workflow_status(
         self, workflow_id: str, status: WorkflowStatus | str, result: Any = None, error: str | None = None
     ) -> bool:
-        """Says how far this program is with a workflow; False for an unknown id or status, or another one at the end.
+        """Update the status of a workflow that this program executes.
 
-        Of what the coterie runs by itself, `result` and `error` are kept, and CANCELLED ends it; its status is that of
-        the run.
+        Return False if the ID or status is unknown, or if the workflow already finished with a different status. A
+        workflow that the coterie runs always has the status of its run: `result` and `error` are recorded, and
+        CANCELLED cancels the run.
         """
-        found, meant = self._book.find(workflow_id), status_of(status)
-        if found is None or meant is None:
+        workflow, new_status = self._book.find(workflow_id), status_of(status)
+        if workflow is None or new_status is None:
             return False
-        said = {name: value for name, value in (("result", result), ("error", error)) if value is not None}
-        return self._book.update(found, meant, said)
+        fields = {name: value for name, value in (("result", result), ("error", error)) if value is not None}
+        return self._book.update(workflow, new_status, fields)
 
     # --- peers ---
 
     @property
     def peer_list(self) -> list[str]:
-        """The members, this peer first, and the names that were added and are none yet."""
+        """The names of this peer, the other members, and added peers that are not members yet, in that order."""
         return self.peers.names()
 
     def add_peer(self, peer_id: str) -> bool:
-        """Notes the name of a peer; warns, and answers False, where it is no member of the coterie yet."""
+        """Record a peer's name. Warn and return False if the peer is not a member of the coterie yet."""
         advice = self.peers.add(str(peer_id))
         if advice:
             warnings.warn(advice, stacklevel=2)
         return not advice
 
     def remove_peer(self, peer_id: str) -> bool:
-        """Forgets a name that was added; members stay, so that the answer is False for them and for unknown names."""
+        """Remove an added name. Return False for unknown names and for members, which cannot be removed here."""
         return self.peers.remove(str(peer_id))
 
     def _members(self) -> list[str] | None:
         runs = self._book.runs()
         return None if runs is None else list(runs.peers().values())
 
-    # --- all at once ---
+    # --- aggregates ---
 
     @property
     def workflows(self) -> dict[str, WorkflowTask]:
-        """All workflows by id."""
-        return {each.workflow_id: each for each in self._book.all()}
+        """All workflows, by ID."""
+        return {workflow.workflow_id: workflow for workflow in self._book.all()}
 
     @property
     def workflow_queue(self) -> WorkflowPriorityQueue:
-        """The workflows that are pending now, the most urgent first. What is taken out of it stays submitted."""
+        """A snapshot of the pending workflows, most urgent first. Removing an item does not affect the workflow."""
         queue = WorkflowPriorityQueue()
-        for each in self._book.all():
-            if each.status is WorkflowStatus.PENDING:
-                queue.add_workflow(each.workflow_id, each.priority, each.to_dict())
+        for workflow in self._book.all():
+            if workflow.status is WorkflowStatus.PENDING:
+                queue.add_workflow(workflow.workflow_id, workflow.priority, workflow.to_dict())
         return queue
 
     def get_stats(self) -> dict[str, Any]:
-        """Counts of workflows and peers. `merkle_clock_height` is that of the coterie, where there is a daemon."""
-        found, runs = self._book.all(), self._book.runs()
-        counts = Counter(each.status.value for each in found)
+        """Return workflow and peer counts. With a daemon, `merkle_clock_height` refers to the coterie's clock."""
+        workflows, runs = self._book.all(), self._book.runs()
+        counts = Counter(workflow.status.value for workflow in workflows)
         return {
             "peer_id": self.peer_id,
-            "total_workflows": len(found),
+            "total_workflows": len(workflows),
             "queue_size": counts[WorkflowStatus.PENDING.value],
             "peer_count": len(self.peer_list),
             "merkle_clock_height": self._client.clock()["events"] if runs else self.merkle_clock.logical_clock,
             "status_counts": {status.value: counts[status.value] for status in WorkflowStatus},
-            "my_workflows": sum(each.assigned_peer == self.peer_id for each in found),
+            "my_workflows": sum(workflow.assigned_peer == self.peer_id for workflow in workflows),
         }
 
     parse_workflow_file = staticmethod(parse_workflow_file)

@@ -1,4 +1,4 @@
-"""`P2PWorkflowDiscoveryService`: tagged workflows in an owner's repositories become tasks for workers."""
+"""`P2PWorkflowDiscoveryService`: submit tagged workflows from an owner's repositories as worker tasks."""
 
 import os
 from collections.abc import Callable
@@ -22,7 +22,7 @@ Stats = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class WorkflowDiscovery:
-    """A workflow that may run peer to peer. `workflow_id` is that of its present content."""
+    """A workflow that is eligible to run peer to peer. `workflow_id` changes with the file's content."""
 
     owner: str
     repo: str
@@ -34,10 +34,10 @@ class WorkflowDiscovery:
 
 
 class P2PWorkflowDiscoveryService:
-    """Looks at the repositories of `owner`, else those of the token's, every `poll_interval` seconds.
+    """Poller that scans the repositories of `owner` (default: the token's account) every `poll_interval` seconds.
 
-    What it finds is submitted once to the `scheduler`, whose workers carry it out. Members run it by themselves where
-    the setting `github` names the owner, and `allow` in the setting `policy` the repository.
+    Each workflow is submitted once to `scheduler`, whose workers execute it. Members run it automatically if the
+    `github` setting lists the owner and `allow` in the `policy` setting lists the repository.
     """
 
     def __init__(
@@ -52,69 +52,74 @@ class P2PWorkflowDiscoveryService:
         self._running: tuple[trio.lowlevel.TrioToken, trio.CancelScope] | None = None
 
     def discover_workflows(self) -> list[WorkflowDiscovery]:
-        """All that is there now. Raises UserError where the host can't be asked."""
+        """Return all eligible workflows. Raise UserError if the forge cannot be queried."""
         return trio.run(self._once, _discoveries)
 
     def discover_workflows_in_repo(self, owner: str, repo: str) -> list[WorkflowDiscovery]:
-        """Those of one repository."""
-        found = P2PWorkflowDiscoveryService(owner, scheduler=self.scheduler).discover_workflows()
-        return [each for each in found if each.repo == repo]
+        """Return the eligible workflows of one repository."""
+        discoveries = P2PWorkflowDiscoveryService(owner, scheduler=self.scheduler).discover_workflows()
+        return [discovery for discovery in discoveries if discovery.repo == repo]
 
     def submit_workflow_to_scheduler(self, discovery: WorkflowDiscovery) -> bool:
-        """Makes a task of a workflow; False where it is one already."""
+        """Submit a workflow as a task. Return False if it was already submitted."""
         name = f"{discovery.owner}/{discovery.repo}: {discovery.workflow_name}"
         task = P2PTask(discovery.workflow_id, discovery.workflow_id, name, list(discovery.tags))
         return self.scheduler.submit_task(task)
 
     def run_discovery_cycle(self) -> Stats:
-        """Looks once: `discovered`, `submitted`, the `scheduler`'s status and the `timestamp`. Raises UserError."""
+        """Poll once and return `discovered`, `submitted`, `scheduler` (its status) and `timestamp`.
+
+        Raise UserError if the forge cannot be queried.
+        """
         return trio.run(self._once, self._submitted)
 
     def start(self, tell: Callable[[Stats], None] | None = None) -> None:
-        """Looks again and again until `stop`, and tells what came of each look. An owner that can't be asked now is
-        asked again; its `problem` is told."""
+        """Poll until `stop` is called, passing the statistics of each cycle to `tell`.
+
+        A failed query is reported under the `problem` key and retried in the next cycle.
+        """
         try:
             trio.run(self._watch, tell or (lambda stats: None))
         finally:
             self._running = None
 
     def stop(self) -> None:
-        """Ends `start` at once, from any thread."""
+        """Make `start` return immediately. Safe to call from any thread."""
         if self._running is not None:
             token, scope = self._running
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(scope.cancel)
 
     def own_name(self) -> str:
-        """The owner, or whoever the token is of. Raises UserError without one."""
+        """Return the owner, or else the token's account name. Raise UserError if there is neither."""
         return self.owner or trio.run(self._own_name)
 
     async def _own_name(self) -> str:
         async with http_client() as http:
             return str(await own_account(os.environ, http))
 
-    async def _once(self, result: Callable[[Survey], Any]) -> Any:
+    async def _once(self, build_result: Callable[[Survey], Any]) -> Any:
         async with http_client() as http:
             survey = await self._survey(http)
             await survey.look()
             for account in survey.accounts:
                 if account.problem is not None:
                     raise account.problem
-            return result(survey)
+            return build_result(survey)
 
-    async def _watch(self, tell: Callable[[Stats], None]) -> None:
+    async def _watch(self, on_cycle: Callable[[Stats], None]) -> None:
         scope = trio.CancelScope()
         self._running = trio.lowlevel.current_trio_token(), scope
         with scope:
-            await self._look_for_ever(tell)
+            await self._look_for_ever(on_cycle)
 
-    async def _look_for_ever(self, tell: Callable[[Stats], None]) -> None:
+    async def _look_for_ever(self, on_cycle: Callable[[Stats], None]) -> None:
         async with http_client() as http:
             survey = await self._survey(http, FLOOR)
             while True:
                 await survey.look()
                 problems = [account.problem.message for account in survey.accounts if account.problem]
-                tell({**self._submitted(survey), "problem": "; ".join(problems)})
+                on_cycle({**self._submitted(survey), "problem": "; ".join(problems)})
                 await trio.sleep(self.poll_interval)
 
     async def _survey(self, http: Any, floor: float = 0.0) -> Survey:
@@ -122,26 +127,26 @@ class P2PWorkflowDiscoveryService:
         return Survey([owner], (), os.environ, http, floor=floor)
 
     def _submitted(self, survey: Survey) -> Stats:
-        found = _discoveries(survey)
+        discoveries = _discoveries(survey)
         return {
-            "discovered": len(found),
-            "submitted": sum(map(self.submit_workflow_to_scheduler, found)),
+            "discovered": len(discoveries),
+            "submitted": sum(map(self.submit_workflow_to_scheduler, discoveries)),
             "scheduler": self.scheduler.get_status(),
             "timestamp": unix_ms() / 1000,
         }
 
 
 def _discoveries(survey: Survey) -> list[WorkflowDiscovery]:
-    return [_discovery(each) for each in survey.workflows if each.workflow.tags.route != "github"]
+    return [_discovery(surveyed) for surveyed in survey.workflows if surveyed.workflow.tags.route != "github"]
 
 
-def _discovery(found: Surveyed) -> WorkflowDiscovery:
-    owner, repo = found.repository.split("/")[-2:]
-    workflow = found.workflow
+def _discovery(surveyed: Surveyed) -> WorkflowDiscovery:
+    owner, repo = surveyed.repository.split("/")[-2:]
+    workflow = surveyed.workflow
     return WorkflowDiscovery(
         owner=owner,
         repo=repo,
-        workflow_id=f"{found.repository}/{workflow.path}@{workflow.oid[:12]}",
+        workflow_id=f"{surveyed.repository}/{workflow.path}@{workflow.oid[:12]}",
         workflow_name=workflow.tags.name or workflow.path.rpartition("/")[2],
         workflow_path=workflow.path,
         tags=list(workflow.tags.names()),

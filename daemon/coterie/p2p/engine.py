@@ -1,6 +1,6 @@
-"""`get_workflow_engine()`: tasks that depend on each other, as `coterie.WorkflowEngine` executes them in this process.
+"""`get_workflow_engine()`: run a graph of dependent tasks in this process with `coterie.WorkflowEngine`.
 
-Functions of such scripts get the arguments of their task, and none for what it depends on.
+Task functions receive only their task's arguments, not the results of their dependencies.
 """
 
 from collections.abc import Callable, Collection
@@ -19,7 +19,7 @@ from coterie_protocols.errors import InvalidWorkflow, UserError
 
 
 class TaskStatus(StrEnum):
-    """The state of a task: it waits for others, then for room; the last four are final."""
+    """The state of a task. PENDING waits for dependencies and READY for a free slot; the last four are final."""
 
     PENDING = "pending"
     READY = "ready"
@@ -32,10 +32,10 @@ class TaskStatus(StrEnum):
 
 @dataclass(slots=True)
 class Task:
-    """A function, by the name under which it was registered or itself, with its own `args` and `kwargs`.
+    """A call of `function` (a callable or a registered name) with `args` and `kwargs`.
 
-    `max_retries` counts tries after the first, each of which may take `timeout` seconds. What came of it is afterwards
-    in `status`, `result`, `error` and `retry_count`.
+    `max_retries` is the number of attempts after the first, and `timeout` limits each attempt, in seconds. Execution
+    fills in `status`, `result`, `error` and `retry_count`.
     """
 
     task_id: str
@@ -53,12 +53,12 @@ class Task:
     retry_count: int = 0
 
     def is_ready(self, completed_tasks: Collection[str]) -> bool:
-        """Has all been completed that it depends on?"""
+        """Return whether all dependencies have completed."""
         return set(self.dependencies) <= set(completed_tasks)
 
 
 class Workflow:
-    """Tasks by their ids."""
+    """A set of tasks, indexed by ID."""
 
     def __init__(
         self, workflow_id: str, name: str = "", description: str = "", metadata: dict[str, Any] | None = None
@@ -70,12 +70,12 @@ class Workflow:
         self.tasks: dict[str, Task] = {}
 
     def add_task(self, task: Task) -> Task:
-        """Adds a task; one of the same id takes the place of the earlier one."""
+        """Add a task, replacing any task with the same ID."""
         self.tasks[task.task_id] = task
         return task
 
     def validate_dag(self) -> bool:
-        """Raises ValueError where tasks wait for each other in a circle, or for one that is not there; else True."""
+        """Return True, or raise ValueError if there is a dependency cycle or an unknown dependency."""
         try:
             make_plan(self.definition().spec())
         except InvalidWorkflow as problem:
@@ -83,15 +83,15 @@ class Workflow:
         return True
 
     def get_ready_tasks(self, completed: Collection[str] = ()) -> list[Task]:
-        """The tasks that can run once those of the ids `completed` have."""
+        """Return the tasks that can run once the tasks with the IDs in `completed` have finished."""
         return [task for id, task in self.tasks.items() if id not in completed and task.is_ready(completed)]
 
     def step_ids(self) -> dict[str, str]:
-        """The engine's ids, by those of the tasks; a task whose id is no plain word is numbered there."""
-        return {id: id if ID.fullmatch(id) else f"_{place}" for place, id in enumerate(self.tasks)}
+        """Map task IDs to engine step IDs. Tasks whose ID is not a valid step ID get a numbered one."""
+        return {id: id if ID.fullmatch(id) else f"_{index}" for index, id in enumerate(self.tasks)}
 
     def definition(self, id: str = "workflow") -> definition.Workflow:
-        """This workflow, as the engine takes it."""
+        """Convert this workflow to the engine's workflow definition."""
         ids = self.step_ids()
         built = definition.Workflow(id, self.name)
         for name, task in self.tasks.items():
@@ -111,35 +111,35 @@ class Workflow:
 
 
 class WorkflowEngine:
-    """Executes workflows under asyncio or trio, at most `max_concurrent_tasks` tasks at a time."""
+    """Workflow engine for asyncio or trio that runs at most `max_concurrent_tasks` tasks at a time."""
 
     def __init__(self, max_concurrent_tasks: int = 10) -> None:
         self.workflows: dict[str, Workflow] = {}
         self._engine = engines.WorkflowEngine(max_concurrent_tasks)
         self._numbers = count()
         self._started: dict[str, str] = {}
-        """The id of the last execution of each workflow."""
+        """The ID of each workflow's latest execution."""
 
     def register_function(self, name: str, func: Callable[[], Any]) -> None:
-        """Makes a function known under the name by which tasks call it."""
+        """Register a function under a name that tasks can refer to."""
         self._engine.register_function(name, func)
 
     def create_workflow(
         self, workflow_id: str, name: str = "", description: str = "", metadata: dict[str, Any] | None = None
     ) -> Workflow:
-        """A new workflow, in the place of an earlier one of that id; add tasks to it before it is executed."""
+        """Create an empty workflow, replacing any workflow with the same ID."""
         self.workflows[workflow_id] = Workflow(workflow_id, name, description, metadata)
         return self.workflows[workflow_id]
 
     async def execute_workflow(self, workflow_id: str) -> dict[str, Any]:
-        """Executes a workflow to its end. What went wrong is in `error`, and in each task's."""
+        """Run a workflow to completion. Failures are reported in the result's `error` and in each task's `error`."""
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
-            return _told(Workflow(str(workflow_id)), "failed", error=f"no workflow {workflow_id!r}")
-        started = self._started[workflow_id] = f"w{next(self._numbers)}"
-        self._engine.add_workflow(workflow.definition(started))
+            return _told(Workflow(str(workflow_id)), "failed", error=f"workflow {workflow_id!r} not found")
+        execution_id = self._started[workflow_id] = f"w{next(self._numbers)}"
+        self._engine.add_workflow(workflow.definition(execution_id))
         try:
-            result = await self._engine.execute_workflow(started)
+            result = await self._engine.execute_workflow(execution_id)
         except UserError as error:
             del self._started[workflow_id]
             return _told(workflow, "failed", error=error.message)
@@ -148,30 +148,34 @@ class WorkflowEngine:
         return _told(workflow, result.status, result.execution_time, "; ".join(errors))
 
     async def cancel_workflow(self, workflow_id: str) -> bool:
-        """Stops a workflow that is executed; False where none of that id is."""
-        now = self._status(workflow_id)
-        if now is None or now.done:
+        """Cancel a workflow. Return False if it is not running."""
+        current = self._status(workflow_id)
+        if current is None or current.done:
             return False
-        await self._engine.cancel_workflow(now.execution_id)
+        await self._engine.cancel_workflow(current.execution_id)
         return True
 
     def get_workflow_status(self, workflow_id: str) -> dict[str, Any] | None:
-        """How far a workflow is, as `execute_workflow` tells it, with the status of each task; None for unknown ids."""
+        """Return the result format of `execute_workflow` plus each task's status, or None if the ID is unknown."""
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
             return None
-        now = self._status(workflow_id)
-        if now is not None:
-            self._tell_tasks(workflow, self._engine.result(now.execution_id))
+        current = self._status(workflow_id)
+        if current is not None:
+            self._tell_tasks(workflow, self._engine.result(current.execution_id))
         tasks = {id: task.status for id, task in workflow.tasks.items()}
-        return {**_told(workflow, "pending" if now is None else now.status), "name": workflow.name, "tasks": tasks}
+        return {
+            **_told(workflow, "pending" if current is None else current.status),
+            "name": workflow.name,
+            "tasks": tasks,
+        }
 
     def _status(self, workflow_id: str) -> WorkflowStatus | None:
-        started = self._started.get(workflow_id)
-        return None if started is None else self._engine.get_workflow_status(started)
+        execution_id = self._started.get(workflow_id)
+        return None if execution_id is None else self._engine.get_workflow_status(execution_id)
 
     def _tell_tasks(self, workflow: Workflow, result: WorkflowResult) -> None:
-        """Writes into the tasks what came of them."""
+        """Copy the execution's results into the workflow's tasks."""
         rows = self._engine.core.journal.rows(result.execution_id, limit=len(workflow.tasks))
         for row, id, task in zip(rows, workflow.step_ids().values(), workflow.tasks.values(), strict=False):
             task.status, task.error = TaskStatus(row.state), result.errors.get(id)
@@ -181,7 +185,7 @@ class WorkflowEngine:
 
 @cache
 def get_workflow_engine() -> WorkflowEngine:
-    """The engine of this process."""
+    """Return the process-wide engine."""
     return WorkflowEngine()
 
 

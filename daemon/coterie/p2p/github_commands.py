@@ -1,4 +1,4 @@
-"""`coterie github p2p-discover`: tagged workflows as tasks for workers, by the commands of earlier tools."""
+"""`coterie github p2p-discover`: compatibility commands that submit tagged workflows as worker tasks."""
 
 import os
 from pathlib import Path
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 INTERVAL_S_MIN = 10
 
 owner_option = click.option(
-    "--owner", metavar="NAME", help="Whose repositories: acme, https://git.example.org/acme  [default: yours]"
+    "--owner", metavar="NAME", help="Repository owner: acme or https://git.example.org/acme  [default: you]"
 )
 socket_option = click.option(
     "--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon."
@@ -26,10 +26,10 @@ socket_option = click.option(
 
 @click.group("p2p-discover", cls=CommandGroup)
 def p2p_discover() -> None:
-    """Hand the tagged workflows of an owner's repositories to workers.
+    """Submit the tagged workflows in an owner's repositories to workers.
 
-    Each becomes a task once: take it by `coterie p2p-workflow next`. `coterie github discover` lists them, and submits
-    nothing; the setting `github` has members run them by themselves.
+    Each workflow becomes a task once; claim it with `coterie p2p-workflow next`. To list workflows without submitting
+    them, use `coterie github discover`. To have members run them automatically, use the `github` setting.
     """
 
 
@@ -38,7 +38,7 @@ def p2p_discover() -> None:
 @owner_option
 @click.option("--output-json", "--json", "as_json", is_flag=True, help="Print one JSON document with stable keys.")
 def once(socket: Path | None, owner: str | None, as_json: bool) -> None:
-    """Look once."""
+    """Poll the repositories once."""
     _tell(discovery_service(socket, owner).run_discovery_cycle(), as_json)
 
 
@@ -51,16 +51,16 @@ def once(socket: Path | None, owner: str | None, as_json: bool) -> None:
     default=300,
     show_default=True,
     metavar="SECONDS",
-    help="The time between two looks.",
+    help="Interval between polls.",
 )
-@click.option("--output-json", "--json", "as_json", is_flag=True, help="Print a JSON document for each look.")
+@click.option("--output-json", "--json", "as_json", is_flag=True, help="Print a JSON document for each poll.")
 def monitor(socket: Path | None, owner: str | None, interval: int, as_json: bool) -> None:
-    """Look again and again, until Ctrl+C."""
+    """Poll the repositories repeatedly, until Ctrl-C."""
     discovery_service(socket, owner, interval).start(lambda stats: _tell(stats, as_json))
 
 
 def discovery_service(socket: Path | None, owner: str | None, interval: int = 300) -> "P2PWorkflowDiscoveryService":
-    """The service whose scheduler is that of `coterie p2p-workflow`."""
+    """Create a discovery service that shares its scheduler with `coterie p2p-workflow`."""
     from coterie.p2p.coordinator import state_dir
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
     from coterie.p2p.scheduler import P2PWorkflowScheduler
@@ -77,5 +77,5 @@ def _tell(stats: dict[str, Any], as_json: bool) -> None:
     scheduler = stats["scheduler"]
     if stats.get("problem"):
         say(stats["problem"])
-    found = f"{count(stats['discovered'], 'workflow')} found, {stats['submitted']} of them new"
-    say(f"{found}; tasks: {scheduler['pending_tasks']} pending, {scheduler['assigned_tasks']} assigned")
+    summary = f"{count(stats['discovered'], 'workflow')} found, {stats['submitted']} new"
+    say(f"{summary}; tasks: {scheduler['pending_tasks']} pending, {scheduler['assigned_tasks']} assigned")

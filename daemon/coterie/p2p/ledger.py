@@ -1,6 +1,6 @@
-"""The coterie of one program: its events in memory or in a file, written and checked as those of every coterie.
+"""The event log of a program-local coterie, held in memory or in a file and validated like any other coterie's.
 
-All such coteries begin with the same event, so that any two of them can be merged.
+All program-local coteries share one genesis event, so any two can be merged.
 """
 
 import hashlib
@@ -28,19 +28,19 @@ NAME_CHARS_MAX: Final = 64
 FILE_CHARS_MAX: Final = 200
 
 _FOUNDER: Final = SigningKey(hashlib.sha256(b"coterie.p2p").digest())
-"""Founds them all, and lets everybody in. This key is no secret, and protects nothing."""
+"""Founder key of all program-local coteries, used to admit every peer. It is public and provides no security."""
 
 
 @cache
 def genesis() -> Event:
-    """The first event of every program's coterie."""
+    """Return the genesis event shared by all program-local coteries."""
     return found_coterie(_FOUNDER, "coterie.p2p", bytes(16), 0)
 
 
 class Ledger:
-    """Events, and the texts that they name by their CIDs. May be used from several threads.
+    """Thread-safe store of events and the text payloads that they reference by CID.
 
-    With a `file` it outlives the process, and several processes may write it in turn, as one peer.
+    With a `file`, the ledger is persistent, and several processes can write to it one at a time as the same peer.
     """
 
     def __init__(self, name: str, file: Path | None = None) -> None:
@@ -53,61 +53,63 @@ class Ledger:
         self._forget()
 
     @classmethod
-    def kept(cls, name: str, folder: Path | None, kind: str = "") -> "Ledger":
-        """The ledger that a name has in a folder, one of each `kind`; in memory without a folder."""
-        if folder is None:
+    def kept(cls, name: str, directory: Path | None, kind: str = "") -> "Ledger":
+        """Open the ledger for `name` and `kind` in `directory`, or an in-memory ledger if `directory` is None."""
+        if directory is None:
             return cls(name)
-        return cls(name, folder.absolute() / f"{quote(name, safe='')[:FILE_CHARS_MAX]}{kind and '.'}{kind}.db")
+        return cls(name, directory.absolute() / f"{quote(name, safe='')[:FILE_CHARS_MAX]}{kind and '.'}{kind}.db")
 
     @property
     def peer(self) -> PeerId:
-        """The peer id under which it writes."""
+        """The peer ID that signs this ledger's events."""
         return self._key.peer_id
 
     def name_of(self, peer: PeerId) -> str:
-        """The name with which a peer entered."""
+        """Return the name under which a peer joined."""
         return self.name if peer == self.peer else self._names[peer]
 
     @contextmanager
     def turn(self) -> Generator[None]:
-        """Keeps others from writing meanwhile, after reading what they wrote before. Turns may lie in each other."""
+        """Acquire exclusive access and load any events written by other processes. Reentrant."""
         with self._lock:
             if self._file is None or self._file.is_open:
                 yield
                 return
-            with self._file.opened() as has_news:
-                if has_news:
+            with self._file.opened() as has_changed:
+                if has_changed:
                     self._catch_up(self._file)
                 yield
 
     def write(self, *ops: Op, texts: Iterable[str] = ()) -> Event:
-        """Writes the next event, with the texts that it names; it is durable when this returns."""
+        """Append an event together with the payloads that it references. The event is durable on return."""
         with self.turn(), self._all_or_nothing():
-            entry = [] if self.peer in self.clock.frontier else self._insert(self._entry())
+            join_events = [] if self.peer in self.clock.frontier else self._insert(self._entry())
             event = self.clock.append(self._key, map(within_limits, ops), unix_ms())
-            self._keep([*entry, event], {cid_of_text(text): text for text in texts})
+            self._keep([*join_events, event], {cid_of_text(text): text for text in texts})
             return event
 
     def take(self, events: Iterable[Event], texts: Mapping[Cid, str]) -> int:
-        """Takes in what others wrote, parents first; returns how many events were new. Raises BadMessage.
+        """Add events from other peers, parents first, and return the number of new events.
 
-        A text that is not the one that its name stands for is left out.
+        Payloads that do not match their CID are ignored. Raise BadMessage for an invalid event.
         """
         with self.turn(), self._all_or_nothing():
-            new = [each for event in events for each in self._insert(event)]
-            named = {cid for event in new for cid in texts_named(event)}
-            self._keep(new, {cid: text for cid, text in texts.items() if cid in named and cid_of_text(text) == cid})
-            return len(new)
+            new_events = [added for event in events for added in self._insert(event)]
+            referenced = {cid for event in new_events for cid in texts_named(event)}
+            self._keep(
+                new_events, {cid: text for cid, text in texts.items() if cid in referenced and cid_of_text(text) == cid}
+            )
+            return len(new_events)
 
     def merge(self, other: "Ledger") -> int:
-        """Takes over what the other knows and this one does not; returns how many events that were."""
+        """Add the missing events from `other` and return how many were added."""
         with other.turn():
             events = other.clock.events
             texts = {cid: text for event in events for cid in texts_named(event) if (text := other.text(cid))}
         return self.take(events, texts)
 
     def text(self, cid: Cid) -> str:
-        """A text that an event names; empty where it is not here."""
+        """Return the payload with this CID, or an empty string if it is missing."""
         if cid not in self._texts and self._file is not None:
             with self.turn():
                 self._texts[cid] = self._file.text(cid)
@@ -129,9 +131,9 @@ class Ledger:
 
     def _insert(self, event: Event) -> list[Event]:
         inserted = self.clock.insert(event)
-        for each in inserted:
-            if each.ops and isinstance(each.ops[0], Join):
-                self._names[each.header.author] = each.ops[0].name
+        for added in inserted:
+            if added.ops and isinstance(added.ops[0], Join):
+                self._names[added.header.author] = added.ops[0].name
         return inserted
 
     def _keep(self, events: list[Event], texts: Mapping[Cid, str]) -> None:
@@ -141,7 +143,7 @@ class Ledger:
 
     @contextmanager
     def _all_or_nothing(self) -> Generator[None]:
-        """Reads the file again where something went wrong: what was not saved never was."""
+        """Reload from the file on error, discarding changes that were not saved."""
         try:
             yield
         except BaseException:
@@ -155,7 +157,7 @@ class Ledger:
         self.clock.insert(genesis())
 
     def _catch_up(self, file: LedgerFile) -> None:
-        """Takes in what other processes wrote; a file that was removed under a living program is written anew."""
+        """Load events written by other processes, and recreate the file's content if it was deleted while in use."""
         self._key = file.key(self._key)
         saved = {cid_of_event(data): data for data in file.events()}
         for cid, data in saved.items():
@@ -166,10 +168,8 @@ class Ledger:
 
 
 def texts_named(event: Event) -> list[Cid]:
-    """The texts that an event names."""
     return [cid for op in event.ops for cid in blobs_of(op)]
 
 
 def cid_of_text(text: str) -> Cid:
-    """The name of a text."""
     return cid_of_file(text.encode())

@@ -1,4 +1,4 @@
-"""The file of a program's coterie: several processes and threads may use it, one at a time."""
+"""On-disk storage of a program-local coterie, shared by processes and threads under an exclusive lock."""
 
 import fcntl
 import os
@@ -17,11 +17,11 @@ _COUNT_BYTES = 8
 
 
 class LedgerFile:
-    """Events, texts and the key of one peer. Methods raise UserError where the disk refuses."""
+    """The events, payloads and signing key of one peer. Methods raise UserError on disk errors."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._kept: SqliteStore | None = None  # stays open: to close a database takes longer than to write
+        self._kept: SqliteStore | None = None  # Kept open because closing a database is slower than a write.
         self._kept_by: tuple[int, ...] = ()
         self._inode = 0
         self._store: SqliteStore | None = None
@@ -30,16 +30,16 @@ class LedgerFile:
 
     @property
     def is_open(self) -> bool:
-        """Is it somebody's turn in this process?"""
+        """Whether this process currently holds the lock."""
         return self._store is not None
 
     @contextmanager
     def opened(self) -> Generator[bool]:
-        """Waits until it is nobody else's turn. Tells whether somebody wrote since the last turn here."""
+        """Acquire the file lock. Yield whether the file has changed since this object last held the lock."""
         make_private_dir(self._path.parent)
-        beside = self._path.with_suffix(".lock")  # SQLite needs the file's own locks
-        with disk_errors(beside):
-            self._lock = os.open(beside, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock_path = self._path.with_suffix(".lock")  # SQLite uses locks on the database file itself.
+        with disk_errors(lock_path):
+            self._lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX)
             with self._open_store() as is_new:
@@ -48,33 +48,33 @@ class LedgerFile:
         finally:
             os.close(self._lock)
 
-    def key(self, new: SigningKey) -> SigningKey:
-        """The key of the peer that the file belongs to; of a new file that is `new`."""
+    def key(self, default_key: SigningKey) -> SigningKey:
+        """Return the peer's stored key. If the file has none yet, store and return `default_key`."""
         seed = self._now.noted("seed")
         if seed is None:
-            self._now.note("seed", new.seed.hex())
-            return new
+            self._now.note("seed", default_key.seed.hex())
+            return default_key
         return SigningKey(bytes.fromhex(seed))
 
     def events(self) -> Iterator[bytes]:
-        """All events, parents first."""
+        """Iterate over all events, parents first."""
         return self._now.replay()
 
     def append(self, events: Sequence[Event], texts: Mapping[Cid, str]) -> None:
-        """Keeps events, after the texts that they name."""
-        count = self._count() + 1  # first, so that nobody overlooks what is written before this process is killed
+        """Store the payloads, then the events that reference them."""
+        count = self._count() + 1  # Bump first, so readers notice the write even if this process is killed.
         os.pwrite(self._lock, count.to_bytes(_COUNT_BYTES), 0)
         for cid, text in texts.items():
             self._now.note(f"text/{cid}", text)
         self._now.append(events)
 
     def text(self, cid: Cid) -> str:
-        """A text; empty where it is not here."""
+        """Return the payload with this CID, or an empty string if it is missing."""
         return self._now.noted(f"text/{cid}") or ""
 
     @property
     def _now(self) -> SqliteStore:
-        assert self._store is not None, "the file is used in turns"
+        assert self._store is not None, "the file lock must be held"
         return self._store
 
     def _count(self) -> int:
@@ -82,15 +82,18 @@ class LedgerFile:
 
     @contextmanager
     def _open_store(self) -> Generator[bool]:
-        """Tells whether the file is another one than before. A database belongs to the thread that opened it."""
-        here = os.getpid(), threading.get_ident()
+        """Open the database and yield whether the file is new or was replaced.
+
+        A connection can only be used by the thread that opened it, so other threads get a temporary one.
+        """
+        thread_key = os.getpid(), threading.get_ident()
         is_new = not self._path.exists() or self._path.stat().st_ino != self._inode
-        stays = self._kept is None or (is_new and self._kept_by == here)
-        if stays:
+        should_cache = self._kept is None or (is_new and self._kept_by == thread_key)
+        if should_cache:
             if self._kept is not None:
                 self._kept.close()
-            self._kept, self._kept_by = SqliteStore(self._path), here
-        self._store = self._kept if self._kept_by == here else SqliteStore(self._path)
+            self._kept, self._kept_by = SqliteStore(self._path), thread_key
+        self._store = self._kept if self._kept_by == thread_key else SqliteStore(self._path)
         self._inode = self._path.stat().st_ino
         try:
             yield is_new

@@ -1,4 +1,4 @@
-"""Remembers what a program said of its workflows, tasks and peers, as entries of its own clock."""
+"""A program's metadata about workflows, tasks and peers, stored as entries of its local clock."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -6,11 +6,11 @@ from typing import Any, Final
 from coterie.p2p.clock import MerkleClock, MerkleClockNode
 
 ABOUT: Final = "about"
-"""The key of an entry that names the ids of which its other words speak."""
+"""Entry key that lists the IDs to which the entry's other fields apply."""
 
 
 class Memory:
-    """The words about each id, the newest of each kind."""
+    """Metadata fields per ID. The latest value of each field wins."""
 
     def __init__(self, clock: MerkleClock) -> None:
         self.name = clock.peer_id
@@ -19,20 +19,20 @@ class Memory:
         self._read = 0
         self._words: dict[str, dict[str, Any]] = {}
 
-    def say(self, *about: str, **words: Any) -> None:
-        """Keeps the same words about one or several ids."""
-        new = [id for id in about if {**self.of(id), **words} != self.of(id)]
-        if new:
-            self._clock.append({ABOUT: new, **words})
+    def say(self, *ids: str, **fields: Any) -> None:
+        """Set the same fields on one or more IDs."""
+        changed_ids = [id for id in ids if {**self.of(id), **fields} != self.of(id)]
+        if changed_ids:
+            self._clock.append({ABOUT: changed_ids, **fields})
 
-    def of(self, about: str) -> Mapping[str, Any]:
-        """All words about an id, empty where there are none."""
-        return self.all().get(about, {})
+    def of(self, id: str) -> Mapping[str, Any]:
+        """Return the fields of an ID, or an empty mapping."""
+        return self.all().get(id, {})
 
     def all(self) -> Mapping[str, Mapping[str, Any]]:
-        """The words about every id."""
+        """Return the fields of all IDs."""
         nodes = self._clock.nodes
-        if nodes is not self._nodes:  # the clock was read anew
+        if nodes is not self._nodes:  # The ledger was reloaded.
             self._nodes, self._read, self._words = nodes, 0, {}
         for node in nodes[self._read :]:
             if isinstance(node.data, dict) and isinstance(node.data.get(ABOUT), list):
@@ -43,29 +43,32 @@ class Memory:
 
 
 class PeerNames:
-    """The names of peers: members, as `members` tells them, None without a daemon, and those that a program added."""
+    """The names of the coterie's members and of peers added by the program.
+
+    `members` returns the member names, or None if no daemon is available.
+    """
 
     def __init__(self, memory: Memory, members: Callable[[], list[str] | None]) -> None:
         self._memory = memory
         self._members = members
 
     def names(self) -> list[str]:
-        """All names, that of this peer first."""
-        added = [name for name, words in self._memory.all().items() if words.get("peer")]
+        """Return all names, this peer's first."""
+        added = [name for name, fields in self._memory.all().items() if fields.get("peer")]
         return list(dict.fromkeys([self._memory.name, *(self._members() or ()), *added]))
 
     def add(self, name: str) -> str:
-        """Notes a name; returns how its machine becomes a member, empty where it is one."""
+        """Record a name. Return instructions for making the machine a member, or an empty string if it is one."""
         members = self._members()
         self._memory.say(name, peer=True)
         if name == self._memory.name or name in (members or ()):
             return ""
-        start = "`coterie init && coterie up` and " if members is None else ""
-        how = f"{start}`coterie invite` here, `coterie join TOKEN` there"
-        return f"{name} is no member yet, and is given no work: {how}"
+        setup = "`coterie init && coterie up` and " if members is None else ""
+        instructions = f"run {setup}`coterie invite` on this machine, then `coterie join TOKEN` on {name}"
+        return f"{name} is not a member yet and will not receive work: {instructions}"
 
     def remove(self, name: str) -> bool:
-        """Forgets a name that was added; False for members, who stay, and for unknown names."""
+        """Remove an added name. Return False for unknown names and for members, which remain listed."""
         was_added = bool(self._memory.of(name).get("peer"))
         if was_added:
             self._memory.say(name, peer=False)

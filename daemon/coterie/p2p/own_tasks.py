@@ -1,4 +1,4 @@
-"""Tasks for programs in a program's own coterie, as the events of its clock make them."""
+"""Worker tasks of a program-local coterie, derived from the events in its ledger."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -16,13 +16,13 @@ from coterie_protocols.scheduling.run_records import run_id
 from coterie_protocols.scheduling.state import State
 
 TASK: Final = "task"
-"""The event of a submission that a program carries out, and the id of its one task."""
+"""Event name of a submission that a client program executes, and the ID of its only task."""
 
 WORKFLOW_CHARS_MAX: Final = 200
 
 
 class OwnTasks:
-    """The tasks of one program's own coterie."""
+    """`TaskStore` backed by a program-local coterie."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
@@ -31,16 +31,18 @@ class OwnTasks:
         self._applied = 0
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
-        """Adds a task, and returns its id; of several with one `key`, in merged clocks too, one counts."""
-        occasion = Occasion(TASK, key) if key else None
+        """Add a task and return its ID. Tasks with the same `key` are deduplicated, even across merged clocks."""
+        trigger_key = Occasion(TASK, key) if key else None
         text = json_text(input)
         spec = TaskSpec(TASK, TASK, (), tuple(dict.fromkeys(tags)))
         title = plain_text(name)[:WORKFLOW_CHARS_MAX]
-        op = Submit(title, TASK, cid_of_text(text), None, {}, priority, "job", "normal", 0, (spec,), occasion=occasion)
+        op = Submit(
+            title, TASK, cid_of_text(text), None, {}, priority, "job", "normal", 0, (spec,), occasion=trigger_key
+        )
         return run_id(self._ledger.write(op, texts=[text]).cid, 0)
 
     def next(self, tag: str) -> WorkerTask | None:
-        """Claims the most urgent task with this tag; None where there is none."""
+        """Claim and return the most urgent task with this tag, or None if there is none."""
         with self._ledger.turn():
             waiting: WorkflowPriorityQueue[RunId] = WorkflowPriorityQueue()
             for run in self._runs(tag):
@@ -51,35 +53,35 @@ class OwnTasks:
             return self._claimed(self._run(waiting.pop().task)) if len(waiting) else None
 
     def hold(self, id: str) -> bool:
-        """Claims one task; False where that has ended, or is another's."""
+        """Claim a specific task. Return False if it has finished or another peer holds it."""
         with self._ledger.turn():
             run = self._run(id)
             if run.view(TASK, self._state.authority).ready:
                 self._claimed(run)
-            seen = self._seen(self._run(id))
-            return seen.status == "held" and seen.is_ours
+            task = self._seen(self._run(id))
+            return task.status == "held" and task.is_ours
 
     def end(self, id: str, succeeded: bool, output: Any = None, reason: str = "") -> bool:
-        """Ends a task, claiming it first where nobody did; False where another result counts already."""
+        """Finish a task, claiming it first if it is unclaimed. Return False if it cannot be claimed."""
         with self._ledger.turn():
             if not self.hold(id):
                 return False
             run = self._run(id)
             claim = run.view(TASK, self._state.authority).standing.claim
-            assert claim is not None, "a task that has not ended is held now"
+            assert claim is not None, "a held task must have a claim"
             text = json_text(output)
             status: Status = "success" if succeeded else "failure"
-            began_ms, now_ms = claim.header.time_ms, unix_ms()
+            started_ms, now_ms = claim.header.time_ms, unix_ms()
             self._ledger.write(
                 Done(
-                    run.id, TASK, claim.op.attempt, claim.cid, status, {}, cid_of_text(text), began_ms, now_ms, reason
+                    run.id, TASK, claim.op.attempt, claim.cid, status, {}, cid_of_text(text), started_ms, now_ms, reason
                 ),
                 texts=[text],
             )
             return True
 
     def cancel(self, id: str, reason: str = "") -> bool:
-        """Cancels a task; False where it has ended."""
+        """Cancel a task. Return False if it has already finished."""
         with self._ledger.turn():
             run = self._run(id)
             if run.view(TASK, self._state.authority).status is not None:
@@ -88,32 +90,32 @@ class OwnTasks:
             return True
 
     def give_back(self, id: str) -> bool:
-        """Lets a task that is held wait again; False where it is not held."""
+        """Return a claimed task to the queue. Return False if this peer does not hold it."""
         with self._ledger.turn():
             run = self._run(id)
             view = run.view(TASK, self._state.authority)
             claim = view.standing.claim
             if view.status is not None or view.ready or claim is None or claim.author != self._ledger.peer:
                 return False
-            self._ledger.write(Release(run.id, TASK, claim.op.attempt, claim.cid, "given back"))
+            self._ledger.write(Release(run.id, TASK, claim.op.attempt, claim.cid, "released"))
             return True
 
     def find(self, name: str) -> WorkerTask | None:
-        """One task by its id or its key."""
+        """Find a task by ID or key."""
         with self._ledger.turn():
             self._follow()
             run = self._state.run(RunId(name)) or self._state.run_for(Occasion(TASK, name))
             return self._seen(run) if run is not None and _is_task(run) else None
 
     def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
-        """All tasks with this tag, the oldest first."""
+        """Return all tasks with this tag, oldest first."""
         with self._ledger.turn():
             return [self._seen(run) for run in self._runs(tag)]
 
     def _claimed(self, run: Run) -> WorkerTask:
-        standing = run.view(TASK, self._state.authority).standing
-        before = None if standing.claim is None else standing.claim.cid
-        self._ledger.write(Claim(run.id, TASK, standing.attempt, before, {}))
+        task_state = run.view(TASK, self._state.authority).standing
+        previous_claim = None if task_state.claim is None else task_state.claim.cid
+        self._ledger.write(Claim(run.id, TASK, task_state.attempt, previous_claim, {}))
         return self._seen(self._run(run.id))
 
     def _runs(self, tag: str) -> list[Run]:
@@ -124,12 +126,11 @@ class OwnTasks:
         self._follow()
         run = self._state.run(RunId(id))
         if run is None or not _is_task(run):
-            raise NotFound(f"no task {id!r}")
+            raise NotFound(f"task {id!r} not found")
         return run
 
     def _follow(self) -> None:
-        """Applies the events that are new."""
-        if self._clock is not self._ledger.clock:  # it was read anew
+        if self._clock is not self._ledger.clock:  # The ledger was reloaded.
             self._clock, self._applied = self._ledger.clock, 0
             self._state = State(self._clock.causality)
         events = self._clock.events
@@ -139,7 +140,7 @@ class OwnTasks:
 
     def _seen(self, run: Run) -> WorkerTask:
         view, submission = run.view(TASK, self._state.authority), run.submission
-        assert submission is not None, "a known run was submitted"
+        assert submission is not None, "a run in the state must have a submission"
         claim, done = view.standing.claim, view.done
         ended_ms = run.ended_ms(self._state.authority)
         log = None if done is None else done.op.log

@@ -1,4 +1,4 @@
-"""Hashes of tasks, how far they are apart, and which peer is nearest: `select_task_owner`."""
+"""Task hashes, Hamming distances, and `select_task_owner`, which picks the peer nearest to a task."""
 
 import hashlib
 from collections.abc import Iterable, Mapping
@@ -11,36 +11,36 @@ from coterie_protocols.scheduling.assignment import combined, distance, rank
 
 
 def hamming_distance(a: str | bytes | int, b: str | bytes | int) -> int:
-    """The number of places in which two texts differ; of numbers and bytes the number of bits."""
+    """Return the number of differing characters of two strings, or of differing bits of integers or bytes."""
     if isinstance(a, str) and isinstance(b, str):
-        return sum(one != other for one, other in zip_longest(a, b))
+        return sum(left != right for left, right in zip_longest(a, b))
     return (_number(a) ^ _number(b)).bit_count()
 
 
 def calculate_hamming_distance(hash1: str, hash2: str) -> int:
-    """The number of bits in which two hashes in hex differ."""
+    """Return the number of bits that differ between two hex-encoded hashes."""
     return (_number(hash1) ^ _number(hash2)).bit_count()
 
 
 def create_task_hash(task: Mapping[str, Any]) -> str:
-    """SHA-256 in hex of a task, whatever the order of its keys."""
+    """Return the hex SHA-256 of a task, independent of key order."""
     return hashlib.sha256(json_text(task).encode()).hexdigest()
 
 
 def select_task_owner(head: str | None, task_hash: str, peer_ids: Iterable[str]) -> tuple[str, int]:
-    """The peer nearest to a task at a clock's head, and its distance in bits: the order by which the coterie assigns.
+    """Return the peer nearest to a task at the clock head `head`, and its distance in bits.
 
-    Raises ValueError without peers.
+    This is the ranking that the coterie uses to assign tasks. Raise ValueError if there are no peers.
     """
     hashed = combined(_bytes(head or ""), _bytes(task_hash))
     ranked = rank(hashed, {PeerId(str(peer)) for peer in peer_ids})
     if not ranked:
-        raise ValueError("there is no peer to choose from")
+        raise ValueError("cannot select a task owner: no peers given")
     return ranked[0], distance(hashed, ranked[0])
 
 
 def _bytes(text: str) -> bytes:
-    """A hash in hex as its bytes; any other text by its SHA-256."""
+    """Decode a hex string, or return the SHA-256 of any other string."""
     try:
         return bytes.fromhex(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""`FibonacciHeap` and `WorkflowPriorityQueue` as earlier libraries have them: values come out, and None at the end."""
+"""`FibonacciHeap` and `WorkflowPriorityQueue` with the earlier libraries' API, which returns None when empty."""
 
 import math
 from time import monotonic
@@ -13,54 +13,54 @@ URGENCY_MAX: Final = 10
 
 
 class FibonacciHeap:
-    """The least key comes first; of equal keys the one that was inserted first."""
+    """A min-heap. Equal keys are returned in insertion order."""
 
     def __init__(self) -> None:
         self._heap: fibonacci_heap.FibonacciHeap[tuple[Any, int], Any] = fibonacci_heap.FibonacciHeap()
         self._inserted = 0
 
     def insert(self, key: Any, value: Any = None) -> Node[tuple[Any, int], Any]:
-        """Adds a value; what it returns is for `decrease_key`."""
+        """Insert a value and return a handle for `decrease_key`."""
         self._inserted += 1
         return self._heap.insert((key, self._inserted), value)
 
     def find_min(self) -> Any:
-        """The value with the least key; None where there is none."""
+        """Return the value with the smallest key, or None if the heap is empty."""
         return self._heap.minimum().value if len(self._heap) else None
 
     def get_min(self) -> tuple[Any, Any] | None:
-        """The least key, and its value; None where there is none."""
+        """Return the smallest key and its value, or None if the heap is empty."""
         if not len(self._heap):
             return None
-        least = self._heap.minimum()
-        return least.key[0], least.value
+        minimum = self._heap.minimum()
+        return minimum.key[0], minimum.value
 
     def extract_min(self) -> Any:
-        """The value with the least key, which is taken out; None where there is none."""
+        """Remove and return the value with the smallest key, or None if the heap is empty."""
         return self._heap.extract_min().value if len(self._heap) else None
 
     def decrease_key(self, node: Node[tuple[Any, int], Any], new_key: Any) -> None:
-        """Moves a value forward. Raises ValueError for a greater key, or a value that has been taken out."""
+        """Lower a node's key. Raise ValueError if the new key is greater or the node was already removed."""
         self._heap.decrease_key(node, (new_key, node.key[1]))
 
     def merge(self, other: "FibonacciHeap") -> None:
-        """Takes over all values of `other`, which is empty afterwards."""
+        """Move all values from `other` into this heap."""
         self._inserted = max(self._inserted, other._inserted)
         self._heap.merge(other._heap)
 
     def size(self) -> int:
-        """The number of values."""
+        """Return the number of values."""
         return len(self._heap)
 
     def is_empty(self) -> bool:
-        """Is there no value?"""
+        """Return whether the heap is empty."""
         return not self._heap
 
     __len__ = size
 
 
 class WorkflowPriorityQueue:
-    """Workflows by priority, lower is sooner; who has waited long moves forward, as in the coterie."""
+    """Priority queue of workflows, lowest value first. As in the coterie, waiting workflows gain priority over time."""
 
     def __init__(self) -> None:
         self._queue: priority_queue.WorkflowPriorityQueue[str] = priority_queue.WorkflowPriorityQueue()
@@ -68,7 +68,7 @@ class WorkflowPriorityQueue:
         self._added = 0
 
     def add_workflow(self, workflow_id: str, priority: float, workflow_data: Any = None) -> None:
-        """Adds a workflow; one that is there already gets the new priority and data."""
+        """Add a workflow, or update its priority and data if it is already queued."""
         if workflow_id in self._queue:
             self._queue.reprioritise(workflow_id, priority_of(priority))
         else:
@@ -77,35 +77,35 @@ class WorkflowPriorityQueue:
         self._data[workflow_id] = workflow_data
 
     def get_next_workflow(self) -> Any:
-        """The data of the most urgent workflow, which leaves the queue; None where there is none."""
+        """Remove the most urgent workflow and return its data, or None if the queue is empty."""
         self._queue.age(monotonic())
         return self._data.pop(self._queue.pop().task) if len(self._queue) else None
 
     def peek_next(self) -> Any:
-        """The next item, which stays in the queue."""
+        """Return the data of the most urgent workflow without removing it, or None if the queue is empty."""
         self._queue.age(monotonic())
         return self._data[self._queue.peek().task] if len(self._queue) else None
 
     def update_priority(self, workflow_id: str, new_priority: float) -> bool:
-        """Moves a workflow, in either direction; False for one that is not there."""
+        """Raise or lower a workflow's priority. Return False if it is not queued."""
         if workflow_id not in self._queue:
             return False
         self._queue.reprioritise(workflow_id, priority_of(new_priority))
         return True
 
     def size(self) -> int:
-        """The number of workflows."""
+        """Return the number of queued workflows."""
         return len(self._queue)
 
     def is_empty(self) -> bool:
-        """Is there none?"""
+        """Return whether the queue is empty."""
         return not self._data
 
     __len__ = size
 
 
 def priority_of(value: object) -> float:
-    """A priority as the coterie has it, 0 to 1000, lower is sooner; PRIORITY_DEFAULT for what is no number."""
+    """Clamp a priority to the range 0 to 1000 (lower runs first). Return PRIORITY_DEFAULT for non-numbers."""
     try:
         number = float(value)  # type: ignore[arg-type]
     except (TypeError, ValueError, OverflowError):
@@ -114,5 +114,5 @@ def priority_of(value: object) -> float:
 
 
 def priority_of_urgency(value: object) -> float:
-    """The priority that stands for an urgency from 1 to 10, where higher is sooner: 10 becomes 1.0."""
+    """Convert an urgency from 1 to 10 (higher runs first) to a priority; 10 becomes 1.0."""
     return priority_of(URGENCY_MAX + 1 - priority_of(value))

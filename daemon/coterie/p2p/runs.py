@@ -1,4 +1,4 @@
-"""Workflows that the coterie of a running daemon carries out by itself."""
+"""Workflows that run on the coterie of a running daemon."""
 
 import json
 from collections.abc import Mapping
@@ -28,16 +28,16 @@ _STATUS: Final = {
 
 
 class Runs:
-    """The runs of a daemon's coterie. `me` is the name that this program has for the daemon's machine."""
+    """Access to the runs of a daemon's coterie. `local_name` is this program's name for the daemon's machine."""
 
-    def __init__(self, client: Client, me: str) -> None:
+    def __init__(self, client: Client, local_name: str) -> None:
         self._client = client
-        self._me = me
+        self._me = local_name
 
     def submit(self, workflow: str | Path, inputs: Mapping[str, Any], priority: float, strict: bool) -> tuple[str, str]:
-        """Submits a workflow file, or the text of one; returns the run's id, and what was left out.
+        """Submit a workflow, given as a path or YAML text. Return the run ID and a warning about ignored inputs.
 
-        Raises UserError for what the coterie can't run; where it is `strict`, for inputs that the workflow lacks too.
+        Raise UserError if the coterie cannot run the workflow or, with `strict`, if an input is not declared.
         """
         with as_file(workflow) as file:
             return self._submit(file, inputs, priority, strict)
@@ -49,20 +49,20 @@ class Runs:
             return Handles(self._client.path).submit(file, inputs, priority=priority, placement="job").id, ""
         from coterie.cli.workflow.submission import submit_file
 
-        read, _ = parse_workflow_untrusted(workflow_text(file))
-        unknown = [] if strict else [name for name in inputs if read is None or name not in read.inputs]
-        given = [f"{name}={input_text(value)}" for name, value in inputs.items() if name not in unknown]
-        run = submit_file(self._client, file, inputs=given, priority=priority)["run"]
+        parsed, _ = parse_workflow_untrusted(workflow_text(file))
+        unknown = [] if strict else [name for name in inputs if parsed is None or name not in parsed.inputs]
+        assignments = [f"{name}={input_text(value)}" for name, value in inputs.items() if name not in unknown]
+        run = submit_file(self._client, file, inputs=assignments, priority=priority)["run"]
         return str(run), f"the workflow has no input {', '.join(map(repr, unknown))}" if unknown else ""
 
     def all(self) -> list[WorkflowTask]:
-        """The newest LISTED_MAX, the oldest first."""
-        found = [run for run in self._client.runs(LISTED_MAX)["runs"] if run["event"] != TASK_EVENT]
-        names = self.peers() if found else {}
-        return [self._seen(run, names) for run in reversed(found)]
+        """Return the latest LISTED_MAX runs, oldest first."""
+        runs = [run for run in self._client.runs(LISTED_MAX)["runs"] if run["event"] != TASK_EVENT]
+        names = self.peers() if runs else {}
+        return [self._seen(run, names) for run in reversed(runs)]
 
     def find(self, id: str) -> WorkflowTask | None:
-        """One run by its whole id."""
+        """Find a run by its full ID."""
         if not id:
             return None
         try:
@@ -72,18 +72,18 @@ class Runs:
         return self._seen(run, self.peers()) if run["run"] == id and run["event"] != TASK_EVENT else None
 
     def cancel(self, id: str, reason: str) -> None:
-        """Asks for the end of a run."""
+        """Request cancellation of a run."""
         self._client.cancel(id, shortened_reason(reason))
 
     def peers(self) -> dict[str, str]:
-        """The names of the members by peer id, this machine first."""
+        """Return the members' names by peer ID, this machine first."""
         members = self._client.members()["members"]
-        return {each["peer"]: self._me if each["state"] == "self" else each["name"] for each in members}
+        return {member["peer"]: self._me if member["state"] == "self" else member["name"] for member in members}
 
     def _seen(self, run: RunDocument, names: Mapping[str, str]) -> WorkflowTask:
         jobs = run["jobs"]
         peers = [job["peer"] for job in jobs if job["peer"]]
-        began = [job["started_at"] for job in jobs if job["started_at"]]
+        start_times = [job["started_at"] for job in jobs if job["started_at"]]
         outputs = {job["id"]: job["outputs"] for job in jobs if job["outputs"]}
         failed = [f"{job['id']}: {job['reason'] or 'failed'}" for job in jobs if job["status"] == "failure"]
         return WorkflowTask(
@@ -93,7 +93,7 @@ class Runs:
             status=_STATUS[run["status"]],
             assigned_peer=names.get(peers[0], peers[0]) if peers else None,
             created_at=_seconds(run["submitted_at"]),
-            started_at=_seconds(min(began, default=None)),
+            started_at=_seconds(min(start_times, default=None)),
             completed_at=_seconds(run["ended_at"]),
             result=outputs or None,
             error="; ".join(failed) or None,
@@ -101,7 +101,7 @@ class Runs:
 
 
 def input_text(value: object) -> str:
-    """An input as GitHub Actions has it: true, not True."""
+    """Format an input value as GitHub Actions does, for example `true` instead of `True`."""
     return value if isinstance(value, str) else json.dumps(value, default=str)
 
 

@@ -1,4 +1,4 @@
-"""`P2PWorkflowScheduler`: tasks for workers, which are programs that ask for the next one and say when it is done."""
+"""`P2PWorkflowScheduler`: a task queue for workers, which are programs that claim tasks and report completion."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -20,7 +20,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.workflow.tags import route_of
 
 TAG: Final = "p2p-task"
-"""Marks the tasks of schedulers."""
+"""Tag of the worker tasks submitted through a scheduler."""
 
 URGENCY_DEFAULT: Final = 5
 SILENT_S: Final = 300.0
@@ -28,7 +28,7 @@ KEY_CHARS_MAX: Final = 200
 
 
 class WorkflowTag(StrEnum):
-    """Where a workflow may run, and what it is."""
+    """A tag that describes a workflow's purpose or where it may run."""
 
     GITHUB_API = "github-api"
     P2P_ELIGIBLE = "p2p-eligible"
@@ -41,7 +41,7 @@ class WorkflowTag(StrEnum):
 
 @dataclass(slots=True)
 class P2PTask:
-    """A task. `priority` runs from 1 to 10, and higher is sooner; `created_at` is Unix seconds."""
+    """A scheduler task. `priority` ranges from 1 to 10 (higher runs first); `created_at` is in Unix seconds."""
 
     task_id: str
     workflow_id: str = ""
@@ -52,24 +52,24 @@ class P2PTask:
 
     @property
     def task_hash(self) -> str:
-        """SHA-256 of the ids, which decides who is nearest."""
+        """The SHA-256 of the task and workflow IDs, used to select the nearest peer."""
         return create_task_hash({"task_id": self.task_id, "workflow_id": self.workflow_id})
 
     def __lt__(self, other: "P2PTask") -> bool:
-        """Does this one come first?"""
+        """Return whether this task should run before `other`."""
         return (-self.priority, self.created_at) < (-other.priority, other.created_at)
 
     def to_dict(self) -> dict[str, Any]:
-        """The same for JSON."""
-        named = {name: getattr(self, name) for name in self.__dataclass_fields__}
-        return {**named, "tags": tag_names(self.tags)}
+        """Return a JSON-serializable dict."""
+        fields = {name: getattr(self, name) for name in self.__dataclass_fields__}
+        return {**fields, "tags": tag_names(self.tags)}
 
 
 class P2PWorkflowScheduler:
-    """Hands tasks to workers, each to one of them. `peer_id` is a name for people, and `bootstrap_peers` are of others.
+    """Scheduler that gives each task to one worker. `peer_id` and `bootstrap_peers` are display names.
 
-    Where a daemon answers, all workers of its coterie share the tasks. Else they are this program's; with a `data_dir`
-    the same name finds them again. `for_parent`: as in P2PWorkflowCoordinator.
+    If a daemon is running, all workers in its coterie share the tasks. Otherwise the tasks are local to this program,
+    and persist per name if `data_dir` is set. For `for_parent`, see `P2PWorkflowCoordinator`.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class P2PWorkflowScheduler:
     # --- tasks ---
 
     def submit_task(self, task: P2PTask) -> bool:
-        """Adds a task; False if its id is known already."""
+        """Add a task. Return False if its ID already exists."""
         if not isinstance(task, P2PTask) or self._tasks.find(_key(task.task_id), TAG) is not None:
             return False
         name, priority = str(task.name or task.task_id), priority_of_urgency(task.priority)
@@ -99,74 +99,74 @@ class P2PWorkflowScheduler:
         return True
 
     def get_next_task(self) -> P2PTask | None:
-        """The most urgent task, which is this worker's from now on; None where there is none."""
-        found = self._tasks.next(TAG)
-        return None if found is None else _task(found)
+        """Claim and return the most urgent task, or None if there is none."""
+        worker_task = self._tasks.next(TAG)
+        return None if worker_task is None else _task(worker_task)
 
     def mark_task_complete(self, task_id: str) -> bool:
-        """Ends a task that this worker has; False for any other."""
-        found = self._tasks.find(_key(task_id), TAG)
-        return found is not None and found[1].is_ours and found[0].end(found[1].id, True)
+        """Complete a task. Return False if this worker does not hold it."""
+        match = self._tasks.find(_key(task_id), TAG)
+        return match is not None and match[1].is_ours and match[0].end(match[1].id, True)
 
     @property
     def pending_tasks(self) -> dict[str, P2PTask]:
-        """The tasks that wait for a worker, by id."""
+        """The tasks waiting for a worker, by ID."""
         return self._standing("waiting")
 
     @property
     def assigned_tasks(self) -> dict[str, P2PTask]:
-        """The tasks that workers have, by id."""
+        """The tasks held by workers, by ID."""
         return self._standing("held")
 
     @property
     def completed_tasks(self) -> dict[str, P2PTask]:
-        """The tasks that were completed, by id."""
+        """The completed tasks, by ID."""
         return self._standing("success")
 
     @property
     def task_queue(self) -> WorkflowPriorityQueue:
-        """The pending tasks, the most urgent first. What is taken out of it stays submitted."""
+        """A snapshot of the pending tasks, most urgent first. Removing an item does not affect the task."""
         queue = WorkflowPriorityQueue()
         for id, task in self.pending_tasks.items():
             queue.add_workflow(id, priority_of_urgency(task.priority), task)
         return queue
 
     def _standing(self, status: str) -> dict[str, P2PTask]:
-        return {id: _task(found) for id, found in self._by_id().items() if found.status == status}
+        return {id: _task(worker_task) for id, worker_task in self._by_id().items() if worker_task.status == status}
 
     def _by_id(self) -> dict[str, WorkerTask]:
-        return {str(found.input["task_id"]): found for found in self._tasks.all(TAG)}
+        return {str(worker_task.input["task_id"]): worker_task for worker_task in self._tasks.all(TAG)}
 
-    # --- where they may run ---
+    # --- routing ---
 
     def should_bypass_github(self, tags: Iterable[Any]) -> bool:
-        """May a workflow with these tags run peer to peer?"""
+        """Return whether a workflow with these tags may run peer to peer."""
         return route_of(tag_names(tags))[0] != "github"
 
     def is_p2p_only(self, tags: Iterable[Any]) -> bool:
-        """Must it?"""
+        """Return whether a workflow with these tags must run peer to peer."""
         return route_of(tag_names(tags))[0] == "p2p"
 
     # --- peers ---
 
     def determine_task_owner(self, task: P2PTask) -> str:
-        """The peer nearest to a task, of this one and those that are known."""
+        """Return the peer nearest to the task, among this peer and the known peers that have not failed."""
         peers = [self.peer_id, *(peer for peer in self.known_peers if not self.check_peer_failure(peer))]
         return select_task_owner(self.merkle_clock.head_hash, task.task_hash, peers)[0]
 
     def update_peer_state(self, peer_id: str, clock: MerkleClock | None = None) -> None:
-        """Notes a sign of life of a peer, and takes over what its clock knows."""
+        """Record a heartbeat from a peer and merge its clock."""
         self.known_peers[str(peer_id)] = {"clock": clock, "last_seen": unix_ms() / 1000}
         if clock is not None:
             self.merkle_clock.merge(clock)
 
     def check_peer_failure(self, peer_id: str, timeout_seconds: float = SILENT_S) -> bool:
-        """Has a peer been silent for longer than this? One that nobody heard of has."""
-        known = self.known_peers.get(str(peer_id))
-        return known is None or unix_ms() / 1000 - known["last_seen"] > timeout_seconds
+        """Return whether the peer is unknown or has sent no heartbeat within the timeout."""
+        peer_state = self.known_peers.get(str(peer_id))
+        return peer_state is None or unix_ms() / 1000 - peer_state["last_seen"] > timeout_seconds
 
     def get_status(self) -> dict[str, Any]:
-        """Counts of tasks and peers, and the clock in short."""
+        """Return task and peer counts and a summary of the clock."""
         clock = self.merkle_clock
         counts = Counter(task.status for task in self._tasks.all(TAG, with_data=False))
         return {
@@ -181,17 +181,17 @@ class P2PWorkflowScheduler:
 
 
 def _key(task_id: object) -> str:
-    """Under this key the coterie has one task; it stands in addresses of the control socket."""
-    named = quote(str(task_id), safe="")
-    return f"{TAG}:{named if len(named) <= KEY_CHARS_MAX else create_task_hash({'task_id': named})}"
+    """Return the task's deduplication key, which is safe to use in control socket URLs."""
+    quoted = quote(str(task_id), safe="")
+    return f"{TAG}:{quoted if len(quoted) <= KEY_CHARS_MAX else create_task_hash({'task_id': quoted})}"
 
 
 def tag_names(tags: Iterable[Any] | None) -> list[str]:
-    """Tags as texts: words of WorkflowTag, or whatever else a script calls a tag."""
+    """Convert `WorkflowTag` members or arbitrary tags to lowercase strings."""
     return [str(tag).strip().lower() for tag in ([tags] if isinstance(tags, str) else tags or ())]
 
 
-def _task(found: WorkerTask) -> P2PTask:
-    known = {tag.value: tag for tag in WorkflowTag}
-    about: Mapping[str, Any] = found.input
-    return P2PTask(**{**about, "tags": [known.get(tag, tag) for tag in about["tags"]]})
+def _task(worker_task: WorkerTask) -> P2PTask:
+    tags_by_value = {tag.value: tag for tag in WorkflowTag}
+    fields: Mapping[str, Any] = worker_task.input
+    return P2PTask(**{**fields, "tags": [tags_by_value.get(tag, tag) for tag in fields["tags"]]})

@@ -1,4 +1,4 @@
-"""Tasks for programs: those of a daemon's coterie, and those of the program's own."""
+"""Worker tasks of a daemon's coterie, and a combined view that includes the program-local ones."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -30,9 +30,9 @@ _STANDINGS: Final[Mapping[str, Standing]] = {
 
 
 class SharedTasks:
-    """The tasks of a daemon's coterie that programs carry out, each by one of them.
+    """`TaskStore` backed by a daemon's coterie. Each task is executed by one client program.
 
-    A task stays with the program that took it while that lives; `for_parent` says that this is a command of it.
+    A claim lasts as long as the claiming process. With `for_parent`, it belongs to the parent process instead.
     """
 
     def __init__(self, client: Client, memory: Memory, name: str, for_parent: bool) -> None:
@@ -43,7 +43,7 @@ class SharedTasks:
         self._whole: dict[str, TaskDocument] = {}
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
-        """Adds a task, and returns its id."""
+        """Add a task and return its ID."""
         request = {
             "name": plain_text(name)[:NAME_CHARS_MAX] or "task",
             "input": json.loads(json_text(input)),
@@ -56,32 +56,32 @@ class SharedTasks:
         return id
 
     def next(self, tag: str) -> WorkerTask | None:
-        """Takes the most urgent task with this tag; None where there is none for this machine, or no room on it."""
+        """Claim the most urgent task with this tag. Return None if this machine has no matching task or free slot."""
         try:
-            found = self._client.next_task({"tags": [tag], "for_parent": self._for_parent})
-        except Refused as refused:
-            if refused.exit_code != TryLater.exit_code:
+            document = self._client.next_task({"tags": [tag], "for_parent": self._for_parent})
+        except Refused as error:
+            if error.exit_code != TryLater.exit_code:
                 raise
             return None
-        if found is None:
+        if document is None:
             return None
-        self._memory.say(found["task"], **{TAKEN: found["attempt"]})
-        return self._seen(found)
+        self._memory.say(document["task"], **{TAKEN: document["attempt"]})
+        return self._seen(document)
 
     def hold(self, id: str) -> bool:
-        """Takes one task; False where that can't be. Others that came first are given back."""
-        seen, others = self._task(id), list[str]()
-        while seen.status == "waiting" and (found := self.next(*seen.tags)) is not None:
-            if found.id == id:
-                seen = found
+        """Claim a specific task, releasing any others claimed on the way. Return False if it cannot be claimed."""
+        task, other_ids = self._task(id), list[str]()
+        while task.status == "waiting" and (claimed := self.next(*task.tags)) is not None:
+            if claimed.id == id:
+                task = claimed
             else:
-                others.append(found.id)
-        for other in others:
-            self.give_back(other)
-        return seen.status == "held" and seen.is_ours
+                other_ids.append(claimed.id)
+        for other_id in other_ids:
+            self.give_back(other_id)
+        return task.status == "held" and task.is_ours
 
     def end(self, id: str, succeeded: bool, output: Any = None, reason: str = "") -> bool:
-        """Ends a task that this program has, or takes it for that; False where another result counts."""
+        """Finish a task, claiming it first if necessary. Return False if it cannot be claimed."""
         if not self.hold(id):
             return False
         if succeeded:
@@ -91,51 +91,51 @@ class SharedTasks:
         return True
 
     def cancel(self, id: str, reason: str = "") -> bool:
-        """Cancels a task; False where it has ended."""
+        """Cancel a task. Return False if it has already finished."""
         if self._task(id).status not in ("waiting", "held"):
             return False
         self._client.cancel_task(id, shortened_reason(reason))
         return True
 
     def give_back(self, id: str) -> bool:
-        """Lets another program take a task that this one has."""
+        """Return a claimed task to the queue. Return False if this program does not hold it."""
         if not self._task(id).is_ours:
             return False
         self._client.fail_task(id, "", True)
         return True
 
     def find(self, name: str) -> WorkerTask | None:
-        """One task by its id or its key."""
+        """Find a task by ID or key."""
         if not name:
             return None
         try:
-            found = self._client.task(name)
+            document = self._client.task(name)
         except Refused:
             return None
-        return self._seen(found) if name in (found["task"], found["key"]) else None
+        return self._seen(document) if name in (document["task"], document["key"]) else None
 
     def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
-        """The newest tasks with this tag, the oldest first; without their data it is one request."""
-        found = self._client.tasks(LISTED_MAX)["tasks"]
-        tagged = [each for each in reversed(found) if tag in each["tags"]]
-        return [self._seen(self._with_data(each) if with_data else each) for each in tagged]
+        """Return the latest tasks with this tag, oldest first. Without `with_data` this takes a single request."""
+        documents = self._client.tasks(LISTED_MAX)["tasks"]
+        tagged = [document for document in reversed(documents) if tag in document["tags"]]
+        return [self._seen(self._with_data(document) if with_data else document) for document in tagged]
 
     def _task(self, id: str) -> WorkerTask:
         try:
             return self._seen(self._client.task(id))
-        except Refused as refused:
-            raise NotFound(refused.message, refused.hint) from None
+        except Refused as error:
+            raise NotFound(error.message, error.hint) from None
 
     def _with_data(self, listed: TaskDocument) -> TaskDocument:
-        """The task with what goes in and comes out, which lists leave out; neither changes afterwards."""
-        known = self._whole.get(listed["task"])
-        if known is None or (listed["ended_at"] and not known["ended_at"]):
-            known = self._whole[listed["task"]] = self._client.task(listed["task"])
-        return {**listed, "input": known["input"], "output": known["output"]}
+        """Add the task's input and output, which listings omit. Both are cached because they never change once set."""
+        cached = self._whole.get(listed["task"])
+        if cached is None or (listed["ended_at"] and not cached["ended_at"]):
+            cached = self._whole[listed["task"]] = self._client.task(listed["task"])
+        return {**listed, "input": cached["input"], "output": cached["output"]}
 
     def _seen(self, task: TaskDocument) -> WorkerTask:
         is_ours = task["worker"] is not None and self._memory.of(task["task"]).get(TAKEN) == task["attempt"]
-        ended = task["ended_at"]
+        ended_at = task["ended_at"]
         return WorkerTask(
             id=task["task"],
             status=_STANDINGS[task["status"]],
@@ -144,7 +144,7 @@ class SharedTasks:
             created_at=datetime.fromisoformat(task["submitted_at"]).timestamp(),
             peer=self._name if is_ours else task["worker_name"],
             is_ours=is_ours,
-            ended_at=datetime.fromisoformat(ended).timestamp() if ended else None,
+            ended_at=datetime.fromisoformat(ended_at).timestamp() if ended_at else None,
             output=task["output"],
             reason=task["reason"],
             tags=tuple(task["tags"]),
@@ -152,7 +152,7 @@ class SharedTasks:
 
 
 class ProgramTasks:
-    """All tasks for programs that one program knows. New ones go to the daemon's coterie, where a daemon answers."""
+    """All worker tasks visible to a program. New tasks go to the daemon's coterie if a daemon is available."""
 
     def __init__(self, clock: MerkleClock, memory: Memory, client: Client | None, for_parent: bool = False) -> None:
         self._own = OwnTasks(clock.ledger)
@@ -160,33 +160,33 @@ class ProgramTasks:
         self._shared = SharedTasks(client, memory, clock.peer_id, for_parent) if client else None
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
-        """Adds a task, and returns its id."""
+        """Add a task and return its ID."""
         return self._places()[-1].submit(name, input, tags, priority, key)
 
     def next(self, tag: str) -> WorkerTask | None:
-        """Takes the most urgent task with this tag; None where there is none."""
-        return next((found for place in self._places() if (found := place.next(tag)) is not None), None)
+        """Claim and return the most urgent task with this tag, or None if there is none."""
+        return next((task for store in self._places() if (task := store.next(tag)) is not None), None)
 
     def take_over(self, tag: str) -> None:
-        """Takes what waits: all tasks of this program's own, but of those that it shares with others one at a time."""
+        """Claim all pending local tasks, but hold at most one shared task at a time."""
         while self._own.next(tag) is not None:
             pass
-        for place in self._places()[1:]:
-            if not any(task.status == "held" and task.is_ours for task in place.all(tag, with_data=False)):
-                place.next(tag)
+        for store in self._places()[1:]:
+            if not any(task.status == "held" and task.is_ours for task in store.all(tag, with_data=False)):
+                store.next(tag)
 
     def own(self, tag: str) -> list[WorkerTask]:
-        """Lists the tasks of this program's own clock."""
+        """Return the program-local tasks with this tag."""
         return self._own.all(tag)
 
     def find(self, name: str, tag: str) -> tuple[Tasks, WorkerTask] | None:
-        """One task with this tag, by its id or its key, and where it is."""
-        found = ((place, place.find(name)) for place in self._places())
-        return next(((place, task) for place, task in found if task is not None and tag in task.tags), None)
+        """Find a task with this tag by ID or key, and return its store and the task."""
+        candidates = ((store, store.find(name)) for store in self._places())
+        return next(((store, task) for store, task in candidates if task is not None and tag in task.tags), None)
 
     def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
-        """All tasks with this tag."""
-        return [task for place in self._places() for task in place.all(tag, with_data)]
+        """Return all tasks with this tag."""
+        return [task for store in self._places() for task in store.all(tag, with_data)]
 
     def _places(self) -> list[Tasks]:
         if self._client is None or self._shared is None:
@@ -195,8 +195,8 @@ class ProgramTasks:
             self._client.tasks(1)
         except DaemonNotRunning:
             return [self._own]
-        except Refused as refused:
-            if refused.problem.get("status") != HTTP_NOT_FOUND:
+        except Refused as error:
+            if error.problem.get("status") != HTTP_NOT_FOUND:
                 raise
-            return [self._own]  # a daemon of an earlier version has no tasks for workers
+            return [self._own]  # Older daemons do not support worker tasks.
         return [self._own, self._shared]

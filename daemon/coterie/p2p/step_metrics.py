@@ -1,4 +1,4 @@
-"""`WorkflowMetrics`: durations and retries that a program measures, in the format of Prometheus."""
+"""`WorkflowMetrics`: step durations and retries recorded by a program, in Prometheus format."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -13,44 +13,44 @@ _LABELS: Final = ("step", "workflow")
 
 
 class WorkflowMetrics:
-    """Measures steps. `registry` can be served by `prometheus_client`; `str(metrics)` is what it would serve.
+    """Step metrics. Serve `registry` with `prometheus_client`, or use `str(metrics)` for the exposition text.
 
-    Numbers may stand before or after the workflow's id, or be named.
+    The numeric argument of each method can come before or after the workflow ID, or be passed by keyword.
     """
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         self._seconds = Histogram(
-            "workflow_step_seconds", "Durations of steps", _LABELS, buckets=STEP_SECONDS, registry=self.registry
+            "workflow_step_seconds", "Step duration", _LABELS, buckets=STEP_SECONDS, registry=self.registry
         )
-        self._retries = Counter("workflow_step_retries", "Tries after the first", _LABELS, registry=self.registry)
+        self._retries = Counter("workflow_step_retries", "Number of step retries", _LABELS, registry=self.registry)
         self._efficiency = Gauge(
-            "workflow_parallel_efficiency", "Work done, by the time that it took", _LABELS[1:], registry=self.registry
+            "workflow_parallel_efficiency", "Ratio of work time to elapsed time", _LABELS[1:], registry=self.registry
         )
 
     @contextmanager
     def measure_execution(self, step_id: str, workflow_id: str = "") -> Generator[None]:
-        """Measures how long the block takes, also where it fails."""
-        began = perf_counter()
+        """Record the duration of the block, even if it raises an exception."""
+        start_time = perf_counter()
         try:
             yield
         finally:
-            self.record_step_duration(step_id, workflow_id, perf_counter() - began)
+            self.record_step_duration(step_id, workflow_id, perf_counter() - start_time)
 
     def record_step_duration(
         self, step_id: str, *given: str | float, workflow_id: str = "", duration: float = 0.0
     ) -> None:
-        """Records that a step took so many seconds."""
+        """Record a step's duration in seconds."""
         workflow, seconds = _sorted(given, workflow_id, duration)
         self._seconds.labels(step_id, workflow).observe(seconds)
 
     def record_retry_attempt(self, step_id: str, *given: str | float, workflow_id: str = "", attempt: int = 1) -> None:
-        """Records another try of a step; the number of the try is not kept."""
+        """Count a retry of a step. The attempt number is ignored."""
         workflow, _ = _sorted(given, workflow_id, attempt)
         self._retries.labels(step_id, workflow).inc()
 
     def record_parallel_efficiency(self, *given: str | float, workflow_id: str = "", efficiency: float = 0.0) -> None:
-        """Records how well a workflow used what it ran on, 1.0 being one worker's full time."""
+        """Record a workflow's parallel efficiency, where 1.0 equals one fully used worker."""
         workflow, share = _sorted(given, workflow_id, efficiency)
         self._efficiency.labels(workflow).set(share)
 
@@ -58,11 +58,11 @@ class WorkflowMetrics:
         return generate_latest(self.registry).decode()
 
 
-def _sorted(given: tuple[str | float, ...], workflow: str, number: float) -> tuple[str, float]:
-    """The workflow's id and the number, in whatever order they came."""
-    for each in given:
-        if isinstance(each, str):
-            workflow = each
+def _sorted(args: tuple[str | float, ...], workflow: str, number: float) -> tuple[str, float]:
+    """Return the workflow ID and the number from positional arguments in either order."""
+    for arg in args:
+        if isinstance(arg, str):
+            workflow = arg
         else:
-            number = each
+            number = arg
     return workflow, float(number)

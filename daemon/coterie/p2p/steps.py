@@ -1,4 +1,4 @@
-"""Steps of a program's own: their order (`TopologicalExecutor`), their types (`BaseStepExecutor`), and retries."""
+"""Custom steps: ordering (`TopologicalExecutor`), step types (`BaseStepExecutor`) and retries."""
 
 import random
 from abc import ABC, abstractmethod
@@ -21,7 +21,7 @@ from coterie.system.wall_clock import unix_ms
 
 @dataclass(frozen=True, slots=True)
 class ExecutionPlan:
-    """Steps in groups whose members can run side by side; those on a circle, and what waits for them, are in none."""
+    """Steps grouped into batches that can run in parallel. Steps in a cycle, and their dependents, are omitted."""
 
     execution_order: list[list[str]]
     dependencies: dict[str, list[str]]
@@ -30,24 +30,26 @@ class ExecutionPlan:
 
 
 class TopologicalExecutor:
-    """Plans the order of steps."""
+    """Planner that orders steps by their dependencies."""
 
     def create_execution_plan(self, steps: Mapping[str, Iterable[str]] | Iterable[Any]) -> ExecutionPlan:
-        """Plans steps: a mapping of ids to what each depends on, or a list of tasks or mappings that name both.
+        """Plan steps given as a mapping of IDs to dependencies, or as tasks or mappings that contain both.
 
-        Raises ValueError for a dependency that is no step.
+        Raise ValueError for a dependency on an unknown step.
         """
         needs = _needs(steps)
         ids = list(needs)
         try:
             edges = edges_of(list(needs.values()), ids)
         except KeyError as error:
-            raise ValueError(f"a step depends on {error.args[0]!r}, which is no step") from None
-        place = {id: number for number, id in enumerate(ids)}
-        circles = components({place[id]: [place[need] for need in each] for id, each in needs.items()})
-        on_circles = sorted(number for circle in circles for number in circle)
-        order = [[ids[number] for number in batch] for batch in batches_of(edges)]
-        return ExecutionPlan(order, needs, bool(on_circles), [ids[number] for number in on_circles])
+            raise ValueError(f"a step depends on the unknown step {error.args[0]!r}") from None
+        index_by_id = {id: index for index, id in enumerate(ids)}
+        cycles = components(
+            {index_by_id[id]: [index_by_id[need] for need in dependencies] for id, dependencies in needs.items()}
+        )
+        cycle_indices = sorted(index for cycle in cycles for index in cycle)
+        order = [[ids[index] for index in batch] for batch in batches_of(edges)]
+        return ExecutionPlan(order, needs, bool(cycle_indices), [ids[index] for index in cycle_indices])
 
 
 def _needs(steps: Mapping[str, Iterable[str]] | Iterable[Any]) -> dict[str, list[str]]:
@@ -60,34 +62,34 @@ _DEPENDENCIES = ("dependencies", "depends_on", "needs")
 
 
 def _one(step: Any, *names: str) -> Any:
-    """The first of these that a mapping or an object has."""
-    found = step if isinstance(step, Mapping) else {name: getattr(step, name, None) for name in names}
-    return next((found[name] for name in names if found.get(name) is not None), None)
+    """Return the first of the named keys or attributes that is not None."""
+    fields = step if isinstance(step, Mapping) else {name: getattr(step, name, None) for name in names}
+    return next((fields[name] for name in names if fields.get(name) is not None), None)
 
 
 class BaseStepExecutor(ABC):
-    """Carries out one step: derive from it, and register the class with `StepExecutorFactory`."""
+    """Base class for step executors. Subclass it and register the subclass with `StepExecutorFactory`."""
 
     def __init__(self, config: Mapping[str, Any] | None = None) -> None:
         self.config = dict(config or {})
 
     @abstractmethod
     async def execute(self, context: Any) -> Any:
-        """Does the work, and returns its result."""
+        """Execute the step and return its result."""
 
     def validate_config(self) -> bool:
-        """Can `config` be meant? Without a check of your own every one can."""
+        """Return whether `config` is valid. The default accepts any configuration."""
         return True
 
-    async def pre_execute(self, context: Any) -> None:  # noqa: B027 - may be left out
-        """Is called before each try."""
+    async def pre_execute(self, context: Any) -> None:  # noqa: B027 - optional hook
+        """Run before each attempt."""
 
-    async def post_execute(self, context: Any, result: Any) -> None:  # noqa: B027 - may be left out
-        """Is called after the try that succeeded."""
+    async def post_execute(self, context: Any, result: Any) -> None:  # noqa: B027 - optional hook
+        """Run after a successful attempt."""
 
 
 class _EngineStep(BaseStepExecutor):
-    """A step of a type that the engine itself has, such as shell or http."""
+    """Executor for one of the engine's built-in step types, such as shell or http."""
 
     type = ""
 
@@ -99,49 +101,51 @@ class _EngineStep(BaseStepExecutor):
 
 
 class StepExecutorFactory:
-    """Makes the executor for a type of steps."""
+    """Registry of executor classes by step type."""
 
     _classes: ClassVar[dict[str, type[BaseStepExecutor]]] = {}
 
     @classmethod
     def register(cls, step_type: str, executor: type[BaseStepExecutor]) -> None:
-        """Has `executor` carry out steps of that type; a later one takes its place."""
+        """Register the executor class for a step type, replacing any previous one."""
         cls._classes[step_type] = executor
 
     @classmethod
     def create(cls, step_type: str, config: Mapping[str, Any] | None = None) -> BaseStepExecutor:
-        """An executor of a registered type, or of one of the engine's own. Raises UserError for unknown types, and
-        ValueError for a `config` that its class refuses."""
-        found = cls._classes.get(step_type)
-        if found is None:
+        """Create an executor for a registered or built-in step type.
+
+        Raise UserError if the type is unknown, and ValueError if the executor rejects `config`.
+        """
+        executor_class = cls._classes.get(step_type)
+        if executor_class is None:
             factory.StepExecutorFactory.executor_class(step_type)
-            found = type("EngineStep", (_EngineStep,), {"type": step_type})
-        executor = found(config)
+            executor_class = type("EngineStep", (_EngineStep,), {"type": step_type})
+        executor = executor_class(config)
         if executor.validate_config() is False:
-            raise ValueError(f"a step of the type {step_type!r} can't have the config {executor.config!r}")
+            raise ValueError(f"invalid config for step type {step_type!r}: {executor.config!r}")
         return executor
 
 
 class ErrorClassifier:
-    """Names the class of an error: connection, timeout, validation, ..."""
+    """Classifier that maps errors to categories such as connection, timeout or validation."""
 
     def __init__(self) -> None:
         self._classifier = Classifier()
 
     def classify(self, error: BaseException) -> str:
-        """The class by which it is decided whether another try helps."""
+        """Return the error's category, which determines whether it is retried."""
         return self._classifier.classify(error).error_class
 
 
 class RetryManager:
-    """Tries steps again as a `RetryConfig` says."""
+    """Step runner that retries according to a `RetryConfig`."""
 
     def __init__(self) -> None:
         self._classifier = Classifier()
 
     async def execute_with_retry(self, executor: BaseStepExecutor, context: Any, config: RetryConfig) -> Any:
-        """Executes a step until it succeeds, and returns its result; raises the last error where no try is left."""
-        began, failures = monotonic(), 0
+        """Execute a step until it succeeds and return its result. Raise the last error if no retry is allowed."""
+        start_time, failures = monotonic(), 0
         while True:
             try:
                 await executor.pre_execute(context)
@@ -151,15 +155,15 @@ class RetryManager:
             except Exception as error:
                 failures += 1
                 failure = self._classifier.classify(error, unix_ms() / 1000)
-                delay_s = config.decide(failure, failures, monotonic() - began, None, random.random)
+                delay_s = config.decide(failure, failures, monotonic() - start_time, None, random.random)
                 if delay_s is None:
                     raise
             await anyio.sleep(delay_s)
 
     def calculate_delay(self, attempt: int, config: RetryConfig) -> float:
-        """Seconds to wait after the n-th failure, from 1."""
+        """Return the delay in seconds after the given failed attempt, counting from 1."""
         return config.delay_s(max(int(attempt), 1), random.random)
 
     def is_retryable_error(self, error: BaseException, config: RetryConfig) -> bool:
-        """Would another try make sense?"""
+        """Return whether `config` allows a retry after this error."""
         return config.decide(self._classifier.classify(error), 0, 0.0, None, random.random) is not None

@@ -1,4 +1,4 @@
-"""A task that a program carries out, and what can be done with such tasks wherever they are."""
+"""The worker task model, and the interface shared by local and daemon-backed task stores."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -9,9 +9,9 @@ Standing = Literal["waiting", "held", "success", "failure", "cancelled"]
 
 @dataclass(frozen=True, slots=True)
 class WorkerTask:
-    """A task as it stands now. `peer` is the name of who holds or held it; `is_ours` tells that this program does.
+    """Snapshot of a task. Times are in Unix seconds.
 
-    Times are Unix seconds.
+    `peer` is the name of the current or last holder, and `is_held_locally` is true if that is this program.
     """
 
     id: str
@@ -29,36 +29,36 @@ class WorkerTask:
 
 
 class Tasks(Protocol):
-    """Tasks for programs, of this program's own coterie or of a daemon's. Ids that are not known raise NotFound."""
+    """Worker tasks of a program-local coterie or a daemon's coterie. Unknown IDs raise NotFound."""
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
-        """Adds a task, and returns its id; the same `key` again gives the first task that had it."""
+        """Add a task and return its ID. Reusing a `key` returns the first task submitted with it."""
         ...
 
     def next(self, tag: str) -> WorkerTask | None:
-        """Claims the most urgent task with this tag for this program; None where there is none."""
+        """Claim and return the most urgent task with this tag, or None if there is none."""
         ...
 
     def hold(self, id: str) -> bool:
-        """Claims one task for this program; False where that has ended, or is another's."""
+        """Claim a specific task. Return False if it has finished or another program holds it."""
         ...
 
     def end(self, id: str, succeeded: bool, output: Any = None, reason: str = "") -> bool:
-        """Ends a task that this program holds; False where another result counts already."""
+        """Finish a task that this program holds. Return False if it already has a result."""
         ...
 
     def cancel(self, id: str, reason: str = "") -> bool:
-        """Cancels a task; False where it has ended."""
+        """Cancel a task. Return False if it has already finished."""
         ...
 
     def give_back(self, id: str) -> bool:
-        """Lets another program, or this one later, take a task that this one holds; False where it holds none."""
+        """Return a claimed task to the queue. Return False if this program does not hold it."""
         ...
 
     def find(self, name: str) -> WorkerTask | None:
-        """One task by its id or its key; None where there is none."""
+        """Find a task by ID or key."""
         ...
 
     def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
-        """All tasks with this tag, the oldest first; without their data it is quicker."""
+        """Return all tasks with this tag, oldest first. Omitting their input and output data is faster."""
         ...

@@ -1,4 +1,4 @@
-"""`coterie p2p-workflow`: tasks for workers, by the commands of earlier tools."""
+"""`coterie p2p-workflow`: compatibility commands for worker tasks."""
 
 import os
 from collections.abc import Callable
@@ -20,44 +20,48 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 def tags_option(command: Command) -> Command:
-    """`--tags A B C`, as earlier tools take them."""
-    more = click.argument("more", nargs=-1, metavar="")
-    return click.option("--tags", multiple=True, metavar="TAG...", help="Its tags, separated by blanks.")(more(command))
+    """Add an option that accepts the `--tags A B C` syntax of earlier tools."""
+    extra_tags_argument = click.argument("more", nargs=-1, metavar="")
+    return click.option("--tags", multiple=True, metavar="TAG...", help="Space-separated tags.")(
+        extra_tags_argument(command)
+    )
 
 
 @click.group("p2p-workflow", cls=CommandGroup)
 def p2p_workflow() -> None:
-    """Hand tasks to workers, by the commands of earlier peer-to-peer tools.
+    """Distribute tasks to workers with the commands of earlier peer-to-peer tools.
 
-    A worker is a loop of any program: next, do, complete. P2P_PEER_ID is its name.
+    A worker is any program that repeatedly calls `next`, does the work and calls `complete`. P2P_PEER_ID sets its name.
     """
 
 
 @p2p_workflow.command("status", epilog="Example:  coterie p2p-workflow status --json")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Count the tasks that wait, those that workers have, and those that are done."""
-    found = _scheduler(socket).get_status()
+    """Show the number of pending, assigned and completed tasks."""
+    summary = _scheduler(socket).get_status()
     if as_json:
-        print_json({"schema": "coterie.p2p-scheduler/1", **found})
+        print_json({"schema": "coterie.p2p-scheduler/1", **summary})
     else:
-        print_fields({name.replace("_", " "): shown(value) for name, value in found.items() if name != "merkle_clock"})
+        print_fields(
+            {name.replace("_", " "): shown(value) for name, value in summary.items() if name != "merkle_clock"}
+        )
 
 
 @p2p_workflow.command(
     "submit", epilog="Example:  coterie p2p-workflow submit --task-id t1 --name Scrape --tags p2p-only --priority 8"
 )
 @daemon_options
-@click.option("--task-id", required=True, help="An id that no other task has.")
-@click.option("--workflow-id", default="", help="The workflow that it belongs to.")
-@click.option("--name", default="", help="What people call it.")
+@click.option("--task-id", required=True, help="Unique task ID.")
+@click.option("--workflow-id", default="", help="ID of the workflow that the task belongs to.")
+@click.option("--name", default="", help="Display name.")
 @tags_option
 @click.option(
     "--priority",
     type=click.IntRange(1, 10),
     default=5,
     show_default=True,
-    help="Higher is sooner, 10 is critical; elsewhere in coterie lower is sooner.",
+    help="Higher runs first; 10 is critical. Other coterie commands run lower values first.",
 )
 def submit(
     socket: Path | None,
@@ -69,12 +73,12 @@ def submit(
     more: tuple[str, ...],
     priority: int,
 ) -> None:
-    """Submit a task for workers."""
+    """Submit a worker task."""
     from coterie.p2p.scheduler import P2PTask
 
     task = P2PTask(task_id, workflow_id, name, [*tags, *more], priority)
     if not _scheduler(socket).submit_task(task):
-        raise UserError(f"there is a task {task_id!r} already", "give this one another --task-id")
+        raise UserError(f"task {task_id!r} already exists", "use a different --task-id")
     if as_json:
         print_json({"schema": "coterie.p2p-task/1", "task": task.to_dict()})
     else:
@@ -84,23 +88,23 @@ def submit(
 @p2p_workflow.command("next", epilog="Example:  coterie p2p-workflow next --json")
 @daemon_options
 def next_(socket: Path | None, as_json: bool) -> None:
-    """Take the most urgent task, and print its id; nothing where there is none."""
-    found = _scheduler(socket).get_next_task()
+    """Claim the most urgent task and print its ID, if any task is pending."""
+    task = _scheduler(socket).get_next_task()
     if as_json:
-        print_json({"schema": "coterie.p2p-task/1", "task": None if found is None else found.to_dict()})
-    elif found is None:
-        say("no task waits")
+        print_json({"schema": "coterie.p2p-task/1", "task": None if task is None else task.to_dict()})
+    elif task is None:
+        say("no pending tasks")
     else:
-        give(found.task_id)
+        give(task.task_id)
 
 
 @p2p_workflow.command("complete", epilog="Example:  coterie p2p-workflow complete --task-id t1")
 @daemon_options
-@click.option("--task-id", required=True, help="A task that `next` gave.")
+@click.option("--task-id", required=True, help="Task ID printed by `next`.")
 def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
-    """Say that a task is done."""
+    """Mark a task as complete."""
     if not _scheduler(socket).mark_task_complete(task_id):
-        raise NotFound(f"this worker has no task {task_id!r}", "take one with: coterie p2p-workflow next")
+        raise NotFound(f"task {task_id!r} is not held by this worker", "claim a task with `coterie p2p-workflow next`")
     if as_json:
         print_json({"schema": "coterie.p2p-completed/1", "task_id": task_id})
 
@@ -109,28 +113,30 @@ def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON document with stable keys.")
 @tags_option
 def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> None:
-    """Say where a workflow with these tags runs."""
+    """Show where a workflow with these tags would run."""
     from coterie_protocols.workflow.tags import route_of
 
-    route, why = route_of([*tags, *more])
+    route, reason = route_of([*tags, *more])
     if as_json:
-        told = {"should_bypass_github": route != "github", "is_p2p_only": route == "p2p", "why": why}
-        print_json({"schema": "coterie.p2p-tags/1", "tags": [*tags, *more], **told})
+        routing = {"should_bypass_github": route != "github", "is_p2p_only": route == "p2p", "why": reason}
+        print_json({"schema": "coterie.p2p-tags/1", "tags": [*tags, *more], **routing})
     else:
-        runs = {"p2p": "peer to peer", "github": "on GitHub", "either": "peer to peer or on GitHub"}
-        give(f"{runs[route]}: {why}")
+        descriptions = {"p2p": "peer to peer", "github": "on GitHub", "either": "peer to peer or on GitHub"}
+        give(f"{descriptions[route]}: {reason}")
 
 
 @p2p_workflow.command("clock", epilog="Example:  coterie p2p-workflow clock --json")
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
-    """Show the clock of this worker."""
-    found = _scheduler(socket).merkle_clock
+    """Show this worker's clock."""
+    merkle_clock = _scheduler(socket).merkle_clock
     if as_json:
-        print_json({"schema": "coterie.p2p-clock/1", **found.to_dict()})
+        print_json({"schema": "coterie.p2p-clock/1", **merkle_clock.to_dict()})
     else:
-        counts = ", ".join(f"{peer}: {count}" for peer, count in found.vector.items())
-        print_fields({"head": found.head_hash or "", "height": str(found.logical_clock), "entries": counts})
+        counts = ", ".join(f"{peer}: {count}" for peer, count in merkle_clock.vector.items())
+        print_fields(
+            {"head": merkle_clock.head_hash or "", "height": str(merkle_clock.logical_clock), "entries": counts}
+        )
 
 
 def _scheduler(socket: Path | None) -> "P2PWorkflowScheduler":

@@ -1,4 +1,4 @@
-"""Workflows as earlier libraries show them: `WorkflowStatus`, `WorkflowTask`, and what a file says of itself."""
+"""The earlier libraries' workflow model (`WorkflowStatus`, `WorkflowTask`) and workflow file metadata."""
 
 import tempfile
 from collections.abc import Generator, Iterable, Mapping
@@ -18,8 +18,11 @@ PATH_CHARS_MAX: Final = 4096
 
 
 class WorkflowStatus(StrEnum):
-    """The state of a workflow. What the coterie runs by itself goes from PENDING to IN_PROGRESS; ASSIGNED is what
-    waits for the program that holds it."""
+    """The state of a workflow.
+
+    Workflows that the coterie runs go directly from PENDING to IN_PROGRESS. ASSIGNED means that a client program has
+    claimed the workflow but not started it.
+    """
 
     PENDING = "pending"
     ASSIGNED = "assigned"
@@ -30,14 +33,14 @@ class WorkflowStatus(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "WorkflowStatus | None":
-        """Words in capitals, and with hyphens or blanks, are the same."""
-        spelt = str(value).strip().lower().replace("-", "_").replace(" ", "_")
-        return next((each for each in cls if each.value == spelt), None)
+        """Match case-insensitively, treating hyphens and spaces as underscores."""
+        normalized = str(value).strip().lower().replace("-", "_").replace(" ", "_")
+        return next((status for status in cls if status.value == normalized), None)
 
 
 @dataclass(slots=True)
 class WorkflowTask:
-    """A workflow as it stood when it was asked for. Times are Unix seconds."""
+    """Snapshot of a workflow. Times are in Unix seconds."""
 
     workflow_id: str
     name: str = ""
@@ -54,13 +57,13 @@ class WorkflowTask:
     error: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
-        """The same as a mapping for JSON."""
-        found = {name: getattr(self, name) for name in self.__dataclass_fields__}
-        return {**found, "inputs": dict(self.inputs), "tags": list(self.tags), "status": self.status.value}
+        """Return a JSON-serializable dict."""
+        values = {name: getattr(self, name) for name in self.__dataclass_fields__}
+        return {**values, "inputs": dict(self.inputs), "tags": list(self.tags), "status": self.status.value}
 
 
 def status_of(value: object) -> WorkflowStatus | None:
-    """The status that a program means; None for a word that is none."""
+    """Return the matching status, or None if the value is not a valid status."""
     try:
         return WorkflowStatus(value)  # type: ignore[arg-type]
     except ValueError:
@@ -68,27 +71,29 @@ def status_of(value: object) -> WorkflowStatus | None:
 
 
 def file_of(workflow: object) -> Path | None:
-    """The file that a program names; None where it is the text itself."""
+    """Return `workflow` as a path, or None if it is YAML text."""
     text = str(workflow)
-    is_text = len(text) > PATH_CHARS_MAX or any(sign in text for sign in ("\0", "\n", ": "))
+    is_text = len(text) > PATH_CHARS_MAX or any(marker in text for marker in ("\0", "\n", ": "))
     return None if is_text and not isinstance(workflow, Path) else Path(text).expanduser()
 
 
 @contextmanager
 def as_file(workflow: str | Path) -> Generator[Path]:
-    """The file that a program names, else one with its text, until the context is left."""
+    """Yield the workflow's path, using a temporary file if `workflow` is YAML text."""
     if (file := file_of(workflow)) is not None:
         yield file
         return
-    with tempfile.TemporaryDirectory(prefix="coterie-") as folder:
-        file = Path(folder) / "workflow.yml"
+    with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+        file = Path(directory) / "workflow.yml"
         file.write_text(str(workflow))
         yield file
 
 
 def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
-    """The `name`, `tags`, `jobs` and `triggers` of a workflow, whatever else is wrong with it. Raises UserError where
-    there is no such file."""
+    """Return the `name`, `tags`, `jobs` and `triggers` of a workflow, even if it is otherwise invalid.
+
+    Raise UserError if the file does not exist.
+    """
     file = file_of(workflow)
     text = str(workflow) if file is None else workflow_text(file)
     tags = read_tags_untrusted(text)
@@ -106,6 +111,6 @@ def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
 
 
 def is_p2p_workflow(metadata: Mapping[str, Any]) -> bool:
-    """May a workflow with these tags run peer to peer?"""
+    """Return whether a workflow with the tags in `metadata` may run peer to peer."""
     tags: Iterable[Any] = metadata.get("tags") or ()
     return route_of(map(str, tags))[0] != "github"
