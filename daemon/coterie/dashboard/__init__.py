@@ -1,4 +1,4 @@
-"""The page of `coterie dashboard`: its port on loopback, who may use it, and the files that a browser loads.
+"""The web dashboard behind `coterie dashboard`: its loopback server, authentication and static files.
 
-What the page shows comes from the routes of `coterie.api`; nothing here knows what a run is.
+All data comes from the routes of `coterie.api`; this package has no knowledge of runs.
 """

@@ -1,4 +1,4 @@
-"""The page's port: nothing listens until somebody asks for the page."""
+"""The dashboard's HTTP server, which starts listening on first use."""
 
 import errno
 import secrets
@@ -21,15 +21,15 @@ from coterie_protocols.errors import UserError
 STRANGERS_MAX: Final = 64
 TOKEN_BYTES: Final = 32
 ENTER_S: Final = 20.0
-"""A browser that has to be started first takes a few seconds."""
+"""Long enough for a browser that is not running yet to start."""
 
 log = structlog.get_logger(__name__)
 
 
 class Dashboard:
-    """Implements `control.dashboard_routes.Page` at `address`, HOST:PORT.
+    """Implementation of `control.dashboard_routes.Page` that listens on `address` (HOST:PORT).
 
-    Unless it is `enabled`, nothing listens before somebody opens it. `hosts` are further names of the page.
+    Unless `enabled` is set, the port stays closed until `open` is called. `hosts` lists additional accepted host names.
     """
 
     def __init__(self, address: str, enabled: bool, hosts: Sequence[str] = ()) -> None:
@@ -43,47 +43,50 @@ class Dashboard:
         self._listening = trio.Event()
         self._problem: OSError | None = None
         self.address = ""
-        """The address of the page, once it is served."""
+        """The dashboard's URL; empty until the server is listening."""
         if enabled:
             self._wanted.set()
 
     async def open(self) -> DashboardView:
-        """Serves the page if nobody asked for it before; returns an address that opens it once. Raises UserError."""
+        """Start the server if necessary and return a single-use sign-in URL.
+
+        Raise UserError if the dashboard cannot be served.
+        """
         self._take_files()
         self._wanted.set()
         await self._listening.wait()
         if self._problem is not None:
             raise UserError(
-                f"the page cannot be served at {self._host}: {self._problem.strerror or self._problem}",
-                "set `address` in the setting `dashboard`, and start the daemon again",
+                f"cannot serve the dashboard on {self._host}: {self._problem.strerror or self._problem}",
+                "set `address` in the `dashboard` setting and restart the daemon",
             )
         return DashboardView(self.address, f"{self.address}#{self._sessions.token()}", TOKEN_S)
 
     async def entered(self, url: str) -> bool:
-        """Waits a while for the browser that opens an address of `open`; tells whether one did."""
-        with trio.move_on_after(ENTER_S) as patience:
+        """Wait for a browser to sign in with a URL from `open`. Return False on timeout."""
+        with trio.move_on_after(ENTER_S) as timeout_scope:
             await self._sessions.wait_until_used(url.partition("#")[2])
-        return not patience.cancelled_caught
+        return not timeout_scope.cancelled_caught
 
     async def run(self, api: Application) -> None:
-        """Serves the page, and `api` to those who have a session, from the first request for it until cancelled."""
+        """Wait until the dashboard is requested, then serve it until cancelled. `api` requires a session."""
         await self._wanted.wait()
         try:
             listeners = await self._listen()
         except OSError as error:
             self._problem = error
-            log.warning("the page cannot be served", reason=error.strerror or str(error))
+            log.warning("cannot serve the dashboard", reason=error.strerror or str(error))
             self._listening.set()
             return
         host = f"[{self._host.strip('[]')}]" if ":" in self._host else self._host
         self.address = f"http://{host}:{listeners[0].socket.getsockname()[1]}/"
         self._listening.set()
-        log.info("the page is served", address=self.address)
+        log.info("serving the dashboard", address=self.address)
         pages = pages_app(lambda: self._files or self._take_files(), self._sessions)
         await _Port(PageGuard(pages, api, self._sessions, self._hosts)).run(listeners)
 
     async def _listen(self) -> list[trio.SocketListener]:
-        """Listens at the port that was set; where another program has it, at any free one."""
+        """Listen on the configured port, or on any free port if that one is in use."""
         host = self._host.strip("[]")
         try:
             return await trio.open_tcp_listeners(self._port, host=host)
@@ -93,32 +96,35 @@ class Dashboard:
             return (await trio.open_tcp_listeners(0, host=host))[:1]
 
     def _take_files(self) -> PageFiles:
-        """Reads the files as they are, unless they are of another version than this daemon. Raises UserError."""
+        """Reload the static files, unless the installed version differs from that of the running daemon.
+
+        Raise UserError if the versions differ and no files were loaded before the upgrade.
+        """
         if version("coterie") == self._version:
             self._files = PageFiles()
         elif self._files is None:
             raise UserError(
-                "Coterie was upgraded since this daemon started, and its page is for the new version",
-                "restart the daemon: coterie stop, then coterie start; or sudo systemctl restart coterie",
+                "cannot serve the dashboard: Coterie was upgraded after this daemon started",
+                "restart the daemon with `coterie stop` and `coterie start`, or `sudo systemctl restart coterie`",
             )
         return self._files
 
 
 class _Port(HttpServer):
-    """The connections of browsers, and of whoever else finds the port.
+    """HTTP server for the dashboard's port, which any local process can reach.
 
-    Those that show no session cannot crowd out the others: the newest of them take the places of the oldest.
+    Unauthenticated connections cannot crowd out authenticated ones: above a limit, the oldest are dropped.
     """
 
-    called = "the page"
-    connections_max = 256  # a browser has up to six for all its tabs
+    called = "the dashboard"
+    connections_max = 256  # Browsers open up to six connections, shared by all tabs.
 
     def __init__(self, app: Application) -> None:
         super().__init__(app)
         self._strangers: dict[Connection, None] = {}
 
     async def converse(self, connection: Connection) -> None:
-        """Answers a client, which is a stranger until it shows a session."""
+        """Serve a connection, counting it as unauthenticated until it presents a session."""
         self._strangers[connection] = None
         if len(self._strangers) > STRANGERS_MAX:
             oldest = next(iter(self._strangers))

@@ -1,4 +1,4 @@
-"""The files that a browser loads. They come with the package, and are served from memory."""
+"""The dashboard's static files, which ship with the package and are served from memory."""
 
 import gzip
 import hashlib
@@ -11,7 +11,7 @@ INDEX: Final = "index.html"
 ASSETS_PATH: Final = "/assets/"
 DIGEST_CHARS: Final = 16
 PLACE_OF_DIGEST: Final = b"/assets/HASH/"
-"""The address by which `index.html` names the other files. It changes with their bytes, so browsers keep them."""
+"""Asset URL prefix in `index.html`. HASH is replaced by a content digest so that browsers can cache assets."""
 TYPES: Final = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
@@ -21,31 +21,32 @@ TYPES: Final = {
 
 
 class PageFile(NamedTuple):
-    """A file as it is sent."""
+    """A static file, ready to send."""
 
     media_type: str
     data: bytes
     packed: bytes
-    """The content, packed by gzip."""
+    """The gzip-compressed content."""
 
 
 class PageFiles:
-    """All files, by the path at which a browser asks for them."""
+    """All static files, indexed by URL path."""
 
-    def __init__(self, folder: Path = FOLDER) -> None:
-        found = {path.relative_to(folder).as_posix(): path for path in sorted(folder.rglob("*")) if _is_shown(path)}
-        contents = {name: path.read_bytes() for name, path in found.items()}
+    def __init__(self, directory: Path = FOLDER) -> None:
+        paths = {
+            path.relative_to(directory).as_posix(): path for path in sorted(directory.rglob("*")) if _is_shown(path)
+        }
+        contents = {name: path.read_bytes() for name, path in paths.items()}
         digest = _digest(contents)
         index = contents.pop(INDEX, b"").replace(PLACE_OF_DIGEST, f"{ASSETS_PATH}{digest}/".encode())
         self.index = _page_file(INDEX, index)
         self._assets = {f"{ASSETS_PATH}{digest}/{name}": _page_file(name, data) for name, data in contents.items()}
 
     def asset(self, path: str) -> PageFile | None:
-        """The file at a path."""
         return self._assets.get(path)
 
     def bytes_sent(self) -> int:
-        """The size of everything, as browsers fetch it."""
+        """Return the total compressed size in bytes."""
         return sum(len(file.packed) for file in (self.index, *self._assets.values()))
 
 
@@ -54,10 +55,10 @@ def _is_shown(path: Path) -> bool:
 
 
 def _digest(contents: Mapping[str, bytes]) -> str:
-    whole = hashlib.sha256()
+    hasher = hashlib.sha256()
     for name, data in contents.items():
-        whole.update(f"{name}\0{len(data)}\0".encode() + data)
-    return whole.hexdigest()[:DIGEST_CHARS]
+        hasher.update(f"{name}\0{len(data)}\0".encode() + data)
+    return hasher.hexdigest()[:DIGEST_CHARS]
 
 
 def _page_file(name: str, data: bytes) -> PageFile:

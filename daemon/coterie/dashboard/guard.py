@@ -1,7 +1,7 @@
-"""Stands before everything that the page's port serves: loopback is no border.
+"""Access control for every request to the dashboard's port. Loopback is not a security boundary.
 
-Jobs, other users and any site that the user's browser visits can reach the port. Whoever has no session gets nothing
-but the page's own files, and pages of others not even those.
+Jobs, other local users and any site open in the user's browser can reach the port. Requests without a session get only
+static files, and cross-site requests are rejected.
 """
 
 import re
@@ -21,9 +21,9 @@ from coterie.dashboard.sessions import Sessions
 API: Final = "/v1/"
 VALUE_HEADER: Final = "x-coterie-page"
 VALUE_PARAMETER: Final = "page"
-"""The name of the value in the address of streams and downloads, where browsers send no headers of ours."""
+"""Query parameter for the session value in streams and downloads, where browsers cannot send custom headers."""
 LET_IN: ContextVar[Callable[[], object]] = ContextVar("coterie_page_let_in")
-"""Is called when the connection that is being served shows a session."""
+"""Callback invoked when the current connection presents a valid session."""
 _HOST: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\]|[a-z0-9.-]+)(?::(\d{1,5}))?", re.ASCII)
 _LOOPBACK: Final = frozenset({"127.0.0.1", "localhost", "[::1]"})
 _OF_PAGES: Final = {
@@ -41,7 +41,7 @@ _OF_DATA: Final = {
     "cache-control": "no-store",
     "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
 }
-"""Data comes from jobs: whatever it is, it is never shown as a part of this site."""
+"""API responses can contain job output, so browsers must never render them as part of this origin."""
 _RUN: Final = "/v1/workflows/[^/]+"
 _EXECUTION: Final = "/v1/executions/[^/]+"
 _READ: Final = re.compile(
@@ -53,13 +53,13 @@ _READ: Final = re.compile(
 _DONE: Final = re.compile(
     f"/v1/triggers|/v1/registrations/remove|{_RUN}/(?:rerun|cancel|approval)|{_EXECUTION}/(?:cancel|pause|resume|retry|rerun|skip|signal|answer)"
 )
-"""The part of the API that the page may use; the rest stays with the control socket."""
+"""The API routes available to the dashboard. All others require the control socket."""
 
 
 class PageGuard:
-    """ASGI application: `pages` has the files and the way to a session, `api` the data.
+    """ASGI application that authorizes requests and routes them to `pages` (static files, sign-in) or `api`.
 
-    `hosts` are the names beside those of loopback under which a web server before this one serves the page.
+    `hosts` lists the host names accepted in addition to loopback, for use behind a reverse proxy.
     """
 
     def __init__(self, pages: Application, api: Application, sessions: Sessions, hosts: Iterable[str] = ()) -> None:
@@ -69,15 +69,15 @@ class PageGuard:
         self._sessions = sessions
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers one request; of one that is refused the body is not read."""
+        """Handle a request. The body of a rejected request is not read."""
         if scope["type"] != "http":
-            return  # no websockets, no lifespan: hypercorn closes what is not answered
+            return  # No websocket or lifespan support; hypercorn closes what is left unhandled.
         is_data = scope["path"].startswith(API)
         send = _with_headers(send, _OF_DATA if is_data else _OF_PAGES)
         try:
             self._check(scope, is_data)
-        except RequestRefused as refused:
-            await send_problem(receive, send, problem_of(refused))
+        except RequestRefused as rejection:
+            await send_problem(receive, send, problem_of(rejection))
             return
         await (self._api if is_data else self._pages)(scope, receive, send)
 
@@ -87,60 +87,62 @@ class PageGuard:
         if is_data:
             require_session(scope, headers, self._sessions)
             if not is_for_page(scope["method"], scope["path"]):
-                raise RequestRefused(HTTPStatus.NOT_FOUND, "the page has no use for that", "ask the control socket")
+                raise RequestRefused(
+                    HTTPStatus.NOT_FOUND, "this route is not available through the dashboard", "use the control socket"
+                )
 
 
 def is_for_page(method: str, path: str) -> bool:
-    """May the page ask for this?"""
+    """Return whether the dashboard may use this API route."""
     if method in ("GET", "HEAD"):
         return _READ.fullmatch(path) is not None
     return method == "POST" and _DONE.fullmatch(path) is not None
 
 
 def require_own_page(method: str, headers: Mapping[str, str], hosts: Container[str]) -> None:
-    """Refuses what the page of another site had the browser ask for. Raises RequestRefused."""
+    """Raise RequestRefused for a cross-site request or an unknown Host header."""
     host = headers.get("host", "").lower()
-    named = _HOST.fullmatch(host)
-    if named is None or named[1] not in hosts:  # a name of a stranger that has turned into 127.0.0.1
+    host_match = _HOST.fullmatch(host)
+    if host_match is None or host_match[1] not in hosts:  # Prevents DNS rebinding.
         raise RequestRefused(
             HTTPStatus.MISDIRECTED_REQUEST,
-            "this page is not served under that name",
-            "open it at 127.0.0.1 or localhost, or add the name to `hosts` in the setting `dashboard`",
+            "the dashboard is not served under this host name",
+            "use 127.0.0.1 or localhost, or add the name to `hosts` in the `dashboard` setting",
         )
     origin, site = headers.get("origin"), headers.get("sec-fetch-site", "same-origin")
-    is_visit = method == "GET" and headers.get("sec-fetch-mode") == "navigate"
+    is_navigation = method == "GET" and headers.get("sec-fetch-mode") == "navigate"
     if (origin is not None and origin.lower().partition("://")[2] != host) or (
-        site not in ("same-origin", "none") and not is_visit
+        site not in ("same-origin", "none") and not is_navigation
     ):
-        raise RequestRefused(HTTPStatus.FORBIDDEN, "the page of another site asked for this")
+        raise RequestRefused(HTTPStatus.FORBIDDEN, "cross-site requests are not allowed")
 
 
 def require_session(scope: Scope, headers: Mapping[str, str], sessions: Sessions) -> None:
-    """Raises RequestRefused for who has none."""
+    """Raise RequestRefused unless the request has a valid session."""
     cookie = cookie_parser(headers.get("cookie", "")).get(cookie_name(headers), "")
     query = parse_qs(scope["query_string"].decode("latin-1"))
     value = headers.get(VALUE_HEADER) or next(iter(query.get(VALUE_PARAMETER, ())), "")
     if not sessions.knows(cookie, value):
         raise RequestRefused(
-            HTTPStatus.UNAUTHORIZED, "this browser has not been let in, or not since the daemon started", OPEN_IT
+            HTTPStatus.UNAUTHORIZED, "this browser is not signed in, or the daemon was restarted", OPEN_IT
         )
     LET_IN.get(lambda: None)()
 
 
-OPEN_IT: Final = "run `coterie dashboard`, and open the address that it prints"
+OPEN_IT: Final = "run `coterie dashboard` and open the URL that it prints"
 
 
 def cookie_name(headers: Mapping[str, str]) -> str:
-    """The session's cookie. It has the port in its name, since browsers keep one set of cookies for all ports."""
-    found = _HOST.fullmatch(headers.get("host", "").lower())
-    return f"coterie-page-{found[2] or 80 if found else ''}"
+    """Return the session cookie's name. It includes the port because browsers share cookies across ports."""
+    host_match = _HOST.fullmatch(headers.get("host", "").lower())
+    return f"coterie-page-{host_match[2] or 80 if host_match else ''}"
 
 
-def _with_headers(send: Send, added: Mapping[str, str]) -> Send:
+def _with_headers(send: Send, extra_headers: Mapping[str, str]) -> Send:
     async def send_guarded(message: Message) -> None:
         if message["type"] == "http.response.start":
             headers = MutableHeaders(raw=list(message["headers"]))
-            headers.update(added)
+            headers.update(extra_headers)
             if headers.get("content-type") == "application/zip":
                 headers["content-disposition"] = "attachment"
             message = {**message, "headers": headers.raw}

@@ -1,4 +1,4 @@
-"""Lets browsers use the page: by tokens that open it once, and by the sessions that they get for them."""
+"""Dashboard authentication: single-use sign-in tokens and the sessions they are exchanged for."""
 
 import hmac
 from collections.abc import Callable
@@ -9,16 +9,17 @@ import trio
 from coterie_protocols.bounded_cache import BoundedCache
 
 TOKEN_S: Final = 300.0
-"""A token that nobody has used by then opens nothing. Over ssh a tunnel has to be made first."""
+"""Lifetime of an unused token; long enough to set up an SSH tunnel first."""
 TOKENS_MAX: Final = 16
 SESSIONS_MAX: Final = 64
-"""The sessions and the tokens that are kept; with more of them the oldest end."""
+"""Limits on stored tokens and sessions. The oldest are evicted first."""
 
 
 class Session(NamedTuple):
-    """The secrets that a browser has to show with each request.
+    """The two secrets that a browser must present with every request.
 
-    Browsers send cookies to every port of a host, so others get to see `cookie`; `value` stays with the page's port.
+    Browsers send cookies to every port of a host, so other local servers can see `cookie`. `value` is visible only to
+    the dashboard's origin.
     """
 
     cookie: str
@@ -31,37 +32,36 @@ class _Token(NamedTuple):
 
 
 class Sessions:
-    """The tokens and sessions of one daemon, which end with it. `draw` gives a new secret, `now` monotonic seconds."""
+    """In-memory tokens and sessions of a daemon. `now` returns monotonic time in seconds."""
 
-    def __init__(self, draw: Callable[[], str], now: Callable[[], float]) -> None:
-        self._draw = draw
+    def __init__(self, generate_secret: Callable[[], str], now: Callable[[], float]) -> None:
+        self._draw = generate_secret
         self._now = now
         self._tokens = BoundedCache[str, _Token](TOKENS_MAX, lru=False)
         self._values = BoundedCache[str, str](SESSIONS_MAX, lru=False)
 
     def token(self) -> str:
-        """A new token."""
         token = self._draw()
         self._tokens.put(token, _Token(self._now() + TOKEN_S, trio.Event()))
         return token
 
     def begin(self, token: str) -> Session | None:
-        """The session that a token opens; the token is used up."""
-        known = self._tokens.get(token)
+        """Consume the token and return a new session, or None if the token is unknown or expired."""
+        entry = self._tokens.get(token)
         self._tokens.discard(token)
-        if known is None or known.expires_at <= self._now():
+        if entry is None or entry.expires_at <= self._now():
             return None
-        known.used.set()
+        entry.used.set()
         session = Session(self._draw(), self._draw())
         self._values.put(session.cookie, session.value)
         return session
 
     async def wait_until_used(self, token: str) -> None:
-        """Returns once the token has opened the page, or will never do so again."""
-        if (known := self._tokens.get(token)) is not None:
-            await known.used.wait()
+        """Wait until the token is redeemed. Return immediately if it is no longer stored."""
+        if (entry := self._tokens.get(token)) is not None:
+            await entry.used.wait()
 
     def knows(self, cookie: str, value: str) -> bool:
-        """Do these two belong to one session?"""
-        known = self._values.get(cookie)
-        return known is not None and hmac.compare_digest(known.encode(), value.encode())
+        """Return whether `cookie` and `value` belong to the same session."""
+        expected = self._values.get(cookie)
+        return expected is not None and hmac.compare_digest(expected.encode(), value.encode())

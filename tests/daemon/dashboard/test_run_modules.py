@@ -41,17 +41,17 @@ def job(name: str, *needs: str, cell: str = "", status: str = "success", **more:
 
 
 GRAPH = """
-    const graph = it.graphOf(argument[0], new Set(argument[1]));
+    const graph = it.layoutGraph(argument[0], new Set(argument[1]));
     const boxes = graph.boxes.map((box) => {
-        const { key, layer, y, height, rows, more } = box;
-        return { key, layer, y, height, rows: rows.map((row) => row.id), more };
+        const { key, layer, y, height, rows, hiddenCount } = box;
+        return { key, layer, y, height, rows: rows.map((row) => row.id), hiddenCount };
     });
     return { ...graph, boxes };
 """
 
 
 FOUR_JOBS = ask(
-    "run/layers.js",
+    "run/layout.js",
     GRAPH,
     [[job("publish", "lint", "test", "build"), job("test", "lint"), job("build", "lint"), job("lint")], []],
 )
@@ -66,31 +66,31 @@ def test_jobs_stand_behind_what_they_need_and_lines_say_nothing_twice(answers: l
 
 
 CELLS = [job("test", cell=str(number), status="failure" if number == 77 else "queued") for number in range(900)]
-FOLDED = ask("run/layers.js", GRAPH, [[*CELLS, job("after", "test")], []])
-UNFOLDED = ask("run/layers.js", GRAPH, [CELLS, ["test"]])
+FOLDED = ask("run/layout.js", GRAPH, [[*CELLS, job("after", "test")], []])
+UNFOLDED = ask("run/layout.js", GRAPH, [CELLS, ["test"]])
 
 
 def test_a_large_matrix_folds_and_shows_what_failed_first(answers: list[Any]) -> None:
     folded, unfolded = answers[FOLDED]["boxes"][0], answers[UNFOLDED]["boxes"][0]
-    assert (folded["rows"][0], len(folded["rows"]), folded["more"]) == ("test (77)", 5, 895)
-    assert (unfolded["rows"][0], len(unfolded["rows"]), unfolded["more"]) == ("test (0)", 900, 0)
+    assert (folded["rows"][0], len(folded["rows"]), folded["hiddenCount"]) == ("test (77)", 5, 895)
+    assert (unfolded["rows"][0], len(unfolded["rows"]), unfolded["hiddenCount"]) == ("test (0)", 900, 0)
 
 
 SIDE_BY_SIDE = [job(f"job-{number}", "first") for number in range(1000)]
-A_THOUSAND = ask("run/layers.js", GRAPH, [[job("first"), *SIDE_BY_SIDE, job("last", "job-7", "job-999")], []])
+A_THOUSAND = ask("run/layout.js", GRAPH, [[job("first"), *SIDE_BY_SIDE, job("last", "job-7", "job-999")], []])
 
 
 def test_of_a_thousand_jobs_side_by_side_most_share_a_box(answers: list[Any]) -> None:
     graph = answers[A_THOUSAND]
     layers = [box["layer"] for box in graph["boxes"]]
     assert (layers.count(0), layers.count(1), layers.count(2)) == (1, 20, 1)
-    assert sum(box["more"] for box in graph["boxes"]) == 1000 - 19
+    assert sum(box["hiddenCount"] for box in graph["boxes"]) == 1000 - 19
     assert graph["height"] < 2000
 
 
 NAMES = ask(
     "run/jobnames.js",
-    "return [...it.shortNames(argument)];",
+    "return [...it.buildShortNames(argument)];",
     [job("test", cell="3.11, linux, unit"), job("test", cell="3.12, linux, unit"), job("lint")],
 )
 
@@ -104,10 +104,11 @@ def test_cells_are_told_apart_by_what_differs(answers: list[Any]) -> None:
 
 
 CALLED = ask(
-    "run/called.js",
+    "run/reusable.js",
     """
         const steps = new Map(argument[1]);
-        return it.withCalled(argument[0], steps).map(({ id, job, status, reason }) => [id, job, status, reason]);
+        const jobs = it.expandReusableWorkflows(argument[0], steps);
+        return jobs.map(({ id, job, status, reason }) => [id, job, status, reason]);
     """,
     [
         [
@@ -140,10 +141,10 @@ def ran(name: str, began: str, ended: str, *needs: str) -> dict[str, object]:
 
 
 CHART = """
-    const chart = it.chartOf(argument, Date.parse(argument.ended_at));
-    const placesOf = (row) => [row.job.id, row.isLast, chart.place(row.startedMs), chart.place(row.endedMs)];
-    const { rows, idle, ticks, leftOut } = chart;
-    return { places: rows.map(placesOf), idle: idle.length, ticks: ticks.length, leftOut };
+    const chart = it.buildChart(argument, Date.parse(argument.ended_at));
+    const placesOf = (row) => [row.job.id, row.isCritical, chart.scale(row.startedMs), chart.scale(row.endedMs)];
+    const { rows, idle, ticks, omitted } = chart;
+    return { places: rows.map(placesOf), idle: idle.length, ticks: ticks.length, omitted };
 """
 TIMELINE = ask(
     "run/timescale.js",
@@ -186,7 +187,7 @@ QUEUED = ask(
 
 def test_jobs_that_wait_for_a_machine_hide_none_that_ran(answers: list[Any]) -> None:
     chart = answers[QUEUED]
-    assert (chart["places"][0][0], len(chart["places"]), chart["leftOut"]) == ("build", 11, 290)
+    assert (chart["places"][0][0], len(chart["places"]), chart["omitted"]) == ("build", 11, 290)
 
 
 ESCAPE = "\x1b"
@@ -201,7 +202,7 @@ LINES: dict[str, list[list[str]]] = {
 }
 READ = ask(
     "log/text.js",
-    "return argument.map((line) => it.readLine(line).parts.map(({ text, colours }) => [text, colours]));",
+    "return argument.map((line) => it.parseLine(line).parts.map(({ text, classes }) => [text, classes]));",
     [f"2026-11-21T14:31:00.123Z {line}" for line in LINES],
 )
 
@@ -213,8 +214,8 @@ def test_a_line_keeps_its_colours_and_no_other_commands(answers: list[Any]) -> N
 MARKED = ask(
     "log/text.js",
     """
-        const line = it.readLine(argument);
-        return [line, it.marked(line.parts, "try").filter((part) => part.isMarked).map((part) => part.text)];
+        const line = it.parseLine(argument);
+        return [line, it.highlight(line.parts, "try").filter((part) => part.isHighlighted).map((part) => part.text)];
     """,
     "2026-11-21T14:31:00.123Z ##[error]See https://example.org/a, and TRY again",
 )
@@ -222,7 +223,7 @@ MARKED = ask(
 
 def test_markers_addresses_and_found_texts_are_told(answers: list[Any]) -> None:
     line, found = answers[MARKED]
-    assert (line["time"], line["kind"], line["more"]) == ("14:31:00.123", "error", 0)
+    assert (line["time"], line["kind"], line["omittedChars"]) == ("14:31:00.123", "error", 0)
     assert [part["href"] for part in line["parts"]] == [None, "https://example.org/a", None]
     assert found == ["TRY"]
 
@@ -237,7 +238,7 @@ WRONG_PIECES = ask(
         const wrong = [];
         for (let choice = 0; choice < 2 ** folds.length; choice++) {
             const open = new Set(folds.filter((_, bit) => choice & (1 << bit)).map((fold) => fold.from));
-            const seen = it.piecesOf([1, 1000], folds, open).flatMap((piece) => (piece.fold ? [] : linesOf(piece)));
+            const seen = it.buildChunks([1, 1000], folds, open).flatMap((piece) => (piece.fold ? [] : linesOf(piece)));
             const isSeen = (line) => folds.every(({ from, to }) =>
                 line < from || line > to || (line !== from && open.has(from)));
             if (seen.join() !== linesOf({ from: 1, to: 1000 }).filter(isSeen).join()) wrong.push(choice);
@@ -253,7 +254,7 @@ def test_every_line_of_a_log_is_in_one_piece_unless_a_closed_fold_has_it(answers
 
 WINDOWS = ask(
     "log/sections.js",
-    "return [1, 1_500_000, 3_000_000].map((centre) => it.windowOf({ from: 5, to: 3_000_000 }, centre));",
+    "return [1, 1_500_000, 3_000_000].map((centre) => it.getLineWindow({ from: 5, to: 3_000_000 }, centre));",
 )
 
 

@@ -1,26 +1,26 @@
-// Asks the daemon, and tells the page when something has changed there.
+// API client: requests to the daemon, and live updates from its change feed.
 
 import { useEffect, useMemo, useState } from "./vendor/preact.js";
 
-const KEY = "coterie-page"; // in localStorage, which other tabs share and other ports do not
-const TOKEN = /^#[\w-]{20,}$/;
-const PAUSE_MS = 1000; // between two answers to the same question, however much happens
+const SESSION_KEY = "coterie-page"; // localStorage key; shared between tabs, but not with other ports
+const TOKEN_PATTERN = /^#[\w-]{20,}$/;
+const THROTTLE_MS = 1000; // minimum interval between two requests for the same path
 const RETRY_MS = 2000;
-const REMEMBERED_MAX = 30;
-const SKEW_MS = 2000; // smaller differences between the two clocks come from the way of the answer
+const CACHE_ENTRIES_MAX = 30;
+const SKEW_MS = 2000; // smaller clock differences are attributed to network latency
 
 const state = { signedIn: true, connected: true };
 const stateListeners = new Set();
 const changeListeners = new Set();
-const hurries = new Set();
-const remembered = new Map();
-const early = new Map(); // answers that are on their way before a page asks
+const refreshCallbacks = new Set();
+const cache = new Map();
+const prefetched = new Map(); // requests started before the page that needs them has loaded
 let skewMs = 0;
 let feed = null;
-let retry = 0;
+let retryTimer = 0;
 
-/** An answer that was a refusal: `message` says what is wrong, `hint` what to do. */
-export class Refusal extends Error {
+/** A failed request. `message` describes the error and `hint` suggests a fix. */
+export class ApiError extends Error {
   constructor(message, hint = "", status = 0) {
     super(message);
     this.hint = hint;
@@ -28,240 +28,240 @@ export class Refusal extends Error {
   }
 }
 
-/** Trades the token that `coterie dashboard` put into the address for a session, and opens the feed. */
-export async function enter() {
-  if (location.pathname === "/" && TOKEN.test(location.hash)) {
+/** Exchange the URL's sign-in token from `coterie dashboard` for a session, and open the change feed. */
+export async function initSession() {
+  if (location.pathname === "/" && TOKEN_PATTERN.test(location.hash)) {
     const token = location.hash.slice(1);
     history.replaceState(null, "", "/");
-    // An address that was opened before leads to the session of then, if there is one still.
-    await ask("/session", { token }).then(({ header }) => localStorage.setItem(KEY, header), () => {});
+    // If the token was already used, fall back to the existing session, if any.
+    await requestJson("/session", { token }).then(({ header }) => localStorage.setItem(SESSION_KEY, header), () => {});
   }
-  document.addEventListener("visibilitychange", listen);
-  addEventListener("pagehide", hangUp);
-  addEventListener("pageshow", listen);
-  addEventListener("storage", ({ key }) => key === KEY && reconnect()); // another tab has got a session
-  change({ signedIn: Boolean(localStorage.getItem(KEY)) });
-  listen();
+  document.addEventListener("visibilitychange", updateFeed);
+  addEventListener("pagehide", closeFeed);
+  addEventListener("pageshow", updateFeed);
+  addEventListener("storage", ({ key }) => key === SESSION_KEY && reconnect()); // another tab signed in
+  updateState({ signedIn: Boolean(localStorage.getItem(SESSION_KEY)) });
+  updateFeed();
 }
 
-/** The JSON at `path`. Throws a Refusal. */
-export const get = (path) => ask(path);
+/** Fetch the JSON at `path`. Throws ApiError. */
+export const get = (path) => requestJson(path);
 
-/** Asks what a page will want to know, while its modules are still on their way. */
-export function askEarly(path) {
-  const answer = get(path);
-  answer.catch(() => {}); // told by the page, if there is one
-  early.set(path, answer);
+/** Start a request for a page's data while its modules are still loading. */
+export function prefetch(path) {
+  const result = get(path);
+  result.catch(() => {}); // the page that uses the response reports the error
+  prefetched.set(path, result);
 }
 
-/** The answer to `body` at `path`, by which things have changed: the page is told at once. Throws a Refusal. */
+/** POST `body` to `path`, refresh all live queries immediately, and return the response. Throws ApiError. */
 export async function post(path, body = {}) {
-  const answer = await ask(path, body);
-  for (const hurry of [...hurries]) hurry();
-  return answer;
+  const result = await requestJson(path, body);
+  for (const refreshNow of [...refreshCallbacks]) refreshNow();
+  return result;
 }
 
-/** The text at `path`, its first `charsMax` characters at most. Throws a Refusal. */
-export const getText = async (path, charsMax) => (await getPart(path, charsMax)).text;
+/** Fetch at most `charsMax` characters of the text at `path`. Throws ApiError. */
+export const getText = async (path, charsMax) => (await getTextChunk(path, charsMax)).text;
 
-/** The same with the number of `bytes` that were read, as `{text, bytes}`. */
-export async function getPart(path, charsMax) {
+/** Like `getText`, but return `{text, bytes}`, where `bytes` is the number of bytes read. */
+export async function getTextChunk(path, charsMax) {
   const response = await request(path);
   const reader = response.body.getReader();
   const decoder = new TextDecoder();
   let [text, bytes] = ["", 0];
-  for (let part = await reader.read(); !part.done && text.length < charsMax; part = await reader.read()) {
-    text += decoder.decode(part.value, { stream: true });
-    bytes += part.value.length;
+  for (let chunk = await reader.read(); !chunk.done && text.length < charsMax; chunk = await reader.read()) {
+    text += decoder.decode(chunk.value, { stream: true });
+    bytes += chunk.value.length;
   }
   await reader.cancel();
   return { text: text.slice(0, charsMax), bytes };
 }
 
-/** `path` as an address for links and downloads, which send no headers. */
-export function link(path) {
-  const value = encodeURIComponent(localStorage.getItem(KEY) ?? "");
+/** Add the session value to `path`, for links and downloads that cannot send headers. */
+export function withSession(path) {
+  const value = encodeURIComponent(localStorage.getItem(SESSION_KEY) ?? "");
   return `${path}${path.includes("?") ? "&" : "?"}page=${value}`;
 }
 
-/** The time at the daemon, in milliseconds. */
+/** Return the daemon's current time in milliseconds. */
 export const now = () => Date.now() + skewMs;
 
-/** The time `seconds` before `data` came, as the daemon tells times. */
+/** Return a function that gives the ISO timestamp `seconds` before `data` was received. */
 export function useTimeBefore(data) {
-  const came = useMemo(now, [data]);
-  return (seconds) => new Date(came - seconds * 1000).toISOString();
+  const receivedAt = useMemo(now, [data]);
+  return (seconds) => new Date(receivedAt - seconds * 1000).toISOString();
 }
 
 /**
- * What `path` answers, as `{data, error}`, kept up to date: it is asked again when `concerns(change)` is true of a
- * change that the feed tells, `{runs, executions, coterie}`, and `again_s` seconds after an answer that names them.
- * Without a path nothing is asked.
+ * Fetch `path` and keep the result, `{data, error}`, up to date. The request is repeated when `isRelevant(change)` is
+ * true for a feed event, `{runs, executions, coterie}`, and `again_s` seconds after a response with that field. Nothing
+ * is fetched if `path` is empty.
  */
-export function useLive(path, concerns = () => true) {
-  const [answer, setAnswer] = useState({ path, data: remembered.get(path) ?? null, error: null });
+export function useLiveQuery(path, isRelevant = () => true) {
+  const [result, setResult] = useState({ path, data: cache.get(path) ?? null, error: null });
   useEffect(() => {
     if (!path) return undefined;
-    const question = new Question(path, setAnswer);
+    const query = new LiveQuery(path, setResult);
     const listener = (change) => {
-      if (change === null || concerns(change)) question.ask();
+      if (change === null || isRelevant(change)) query.refresh();
     };
-    const hurry = () => question.hurry();
+    const refreshNow = () => query.refreshNow();
     changeListeners.add(listener);
-    hurries.add(hurry);
-    question.ask();
+    refreshCallbacks.add(refreshNow);
+    query.refresh();
     return () => {
       changeListeners.delete(listener);
-      hurries.delete(hurry);
-      question.end();
+      refreshCallbacks.delete(refreshNow);
+      query.close();
     };
   }, [path]);
-  return answer.path === path ? answer : { path, data: remembered.get(path) ?? null, error: null };
+  return result.path === path ? result : { path, data: cache.get(path) ?? null, error: null };
 }
 
-/** `{signedIn, connected}`: does the daemon know this page, and does it answer? */
+/** Return the connection state, `{signedIn, connected}`. */
 export function useConnection() {
-  const [told, setTold] = useState({ ...state });
+  const [connection, setConnection] = useState({ ...state });
   useEffect(() => {
-    const listener = () => setTold({ ...state });
+    const listener = () => setConnection({ ...state });
     stateListeners.add(listener);
     listener();
     return () => stateListeners.delete(listener);
   }, []);
-  return told;
+  return connection;
 }
 
-/** One path that is asked again and again: at once after a quiet time, and then at most once in PAUSE_MS. */
-class Question {
-  constructor(path, tell) {
+/** Repeated requests for one path: immediate when idle, then throttled to one per THROTTLE_MS. */
+class LiveQuery {
+  constructor(path, onResult) {
     this.path = path;
-    this.tell = tell;
-    this.ended = false;
-    this.wanted = false;
-    this.busy = false;
-    this.hurried = false;
+    this.onResult = onResult;
+    this.isClosed = false;
+    this.isPending = false;
+    this.isBusy = false;
+    this.skipThrottle = false;
     this.endPause = () => {};
-    this.later = 0;
+    this.refreshTimer = 0;
   }
 
-  async ask() {
-    this.wanted = true;
-    if (this.busy) return;
-    this.busy = true;
-    while (this.wanted && !this.ended) {
-      this.wanted = false;
-      await this.askOnce();
-      if (!this.hurried) await this.pause();
-      this.hurried = false;
+  async refresh() {
+    this.isPending = true;
+    if (this.isBusy) return;
+    this.isBusy = true;
+    while (this.isPending && !this.isClosed) {
+      this.isPending = false;
+      await this.fetchOnce();
+      if (!this.skipThrottle) await this.pause();
+      this.skipThrottle = false;
     }
-    this.busy = false;
+    this.isBusy = false;
   }
 
   pause() {
     return new Promise((resolve) => {
       this.endPause = resolve;
-      setTimeout(resolve, PAUSE_MS);
+      setTimeout(resolve, THROTTLE_MS);
     });
   }
 
-  /** Asks without a pause: for what the person before the page did. An answer that is on its way may be older. */
-  hurry() {
-    this.hurried = true;
-    this.ask();
+  /** Refresh without throttling, after a user action. A response that is already in flight may be stale. */
+  refreshNow() {
+    this.skipThrottle = true;
+    this.refresh();
     this.endPause();
   }
 
-  async askOnce() {
+  async fetchOnce() {
     const { path } = this;
-    const asked = early.get(path);
-    early.delete(path);
+    const pending = prefetched.get(path);
+    prefetched.delete(path);
     try {
-      const data = await (asked ?? get(path));
-      remember(path, data);
-      clearTimeout(this.later);
-      if (data.again_s != null && !this.ended) this.later = setTimeout(() => document.hidden || this.ask(), data.again_s * 1000);
-      if (!this.ended) this.tell({ path, data, error: null });
+      const data = await (pending ?? get(path));
+      cacheResponse(path, data);
+      clearTimeout(this.refreshTimer);
+      if (data.again_s != null && !this.isClosed) this.refreshTimer = setTimeout(() => document.hidden || this.refresh(), data.again_s * 1000);
+      if (!this.isClosed) this.onResult({ path, data, error: null });
     } catch (error) {
-      if (!this.ended) this.tell((before) => ({ path, data: before.path === path ? before.data : null, error }));
+      if (!this.isClosed) this.onResult((previous) => ({ path, data: previous.path === path ? previous.data : null, error }));
     }
   }
 
-  end() {
-    this.ended = true;
-    clearTimeout(this.later);
+  close() {
+    this.isClosed = true;
+    clearTimeout(this.refreshTimer);
   }
 }
 
-function remember(path, data) {
-  remembered.delete(path);
-  remembered.set(path, data);
-  if (remembered.size > REMEMBERED_MAX) remembered.delete(remembered.keys().next().value);
+function cacheResponse(path, data) {
+  cache.delete(path);
+  cache.set(path, data);
+  if (cache.size > CACHE_ENTRIES_MAX) cache.delete(cache.keys().next().value);
 }
 
-const ask = async (path, body) => (await request(path, body)).json();
+const requestJson = async (path, body) => (await request(path, body)).json();
 
-/** The answer to a GET, or with a `body` to a POST. Throws a Refusal. */
+/** Send a GET request, or a POST request if `body` is given. Throws ApiError. */
 async function request(path, body) {
-  const headers = { "x-coterie-page": localStorage.getItem(KEY) ?? "" };
+  const headers = { "x-coterie-page": localStorage.getItem(SESSION_KEY) ?? "" };
   if (body !== undefined) headers["content-type"] = "application/json";
-  const told = body === undefined ? { headers } : { method: "POST", headers, body: JSON.stringify(body) };
+  const options = body === undefined ? { headers } : { method: "POST", headers, body: JSON.stringify(body) };
   let response;
   try {
-    response = await fetch(path, told);
+    response = await fetch(path, options);
   } catch {
-    change({ connected: false });
-    throw new Refusal("the daemon does not answer", "is it up? See `coterie status` on its machine");
+    updateState({ connected: false });
+    throw new ApiError("the daemon is not responding", "run `coterie status` on its machine");
   }
-  setClock(response);
-  change({ connected: true, signedIn: response.ok || (state.signedIn && response.status !== 401) });
+  updateClockSkew(response);
+  updateState({ connected: true, signedIn: response.ok || (state.signedIn && response.status !== 401) });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  throw new Refusal(problem.detail ?? response.statusText, problem.hint, response.status);
+  throw new ApiError(problem.detail ?? response.statusText, problem.hint, response.status);
 }
 
-function setClock(response) {
-  const told = Date.parse(response.headers.get("date") ?? "");
-  const difference = told - Date.now();
-  if (!Number.isNaN(told)) skewMs = Math.abs(difference) > SKEW_MS ? difference : 0;
+function updateClockSkew(response) {
+  const serverTime = Date.parse(response.headers.get("date") ?? "");
+  const difference = serverTime - Date.now();
+  if (!Number.isNaN(serverTime)) skewMs = Math.abs(difference) > SKEW_MS ? difference : 0;
 }
 
-function change(changes) {
+function updateState(changes) {
   if (Object.entries(changes).every(([name, value]) => state[name] === value)) return;
   Object.assign(state, changes);
   for (const listener of [...stateListeners]) listener();
 }
 
-/** Keeps one stream of changes open while the page is to be seen: a browser has six connections for all its tabs. */
-function listen() {
+/** Keep the change feed open only while the tab is visible, because all tabs share six connections. */
+function updateFeed() {
   if (document.hidden || !state.signedIn) {
-    hangUp();
+    closeFeed();
     return;
   }
   if (feed) return;
-  clearTimeout(retry);
-  feed = new EventSource(link("/v1/feed"));
+  clearTimeout(retryTimer);
+  feed = new EventSource(withSession("/v1/feed"));
   feed.addEventListener("open", () => {
-    change({ connected: true });
-    tellChange(null); // whatever happened before is not told again
+    updateState({ connected: true });
+    notifyChange(null); // the feed does not replay missed changes, so refresh everything
   });
-  feed.addEventListener("changes", (event) => tellChange(JSON.parse(event.data)));
+  feed.addEventListener("changes", (event) => notifyChange(JSON.parse(event.data)));
   feed.addEventListener("error", () => {
-    hangUp();
-    retry = setTimeout(reconnect, RETRY_MS);
+    closeFeed();
+    retryTimer = setTimeout(reconnect, RETRY_MS);
   });
 }
 
 async function reconnect() {
-  await get("/session").catch(() => {}); // tells whether the daemon is gone, or only the session
-  listen();
+  await get("/session").catch(() => {}); // distinguishes an unreachable daemon from an expired session
+  updateFeed();
 }
 
-function hangUp() {
-  clearTimeout(retry);
+function closeFeed() {
+  clearTimeout(retryTimer);
   feed?.close();
   feed = null;
 }
 
-function tellChange(told) {
-  for (const listener of [...changeListeners]) listener(told);
+function notifyChange(change) {
+  for (const listener of [...changeListeners]) listener(change);
 }

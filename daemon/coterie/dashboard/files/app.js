@@ -1,19 +1,19 @@
-// The frame of all pages: what is at the top, and which page an address means.
+// The application shell: header, navigation and the route table.
 
-import { Refusal, askEarly, enter, useConnection, useLive } from "./api.js";
-import { findPlace, followLinks, useAddress } from "./address.js";
-import { Command, Problem, html, render, useEffect, useRef, useState } from "./parts.js";
+import { ApiError, prefetch, initSession, useConnection, useLiveQuery } from "./api.js";
+import { restoreScroll, installRouter, useLocation } from "./router.js";
+import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from "./components.js";
 
-// Each page is loaded when somebody looks at it. What its pattern names, it is given. One without a name tells its title.
+// Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
 const PAGES = [
-  { at: /^\/$/, name: "Now", load: () => import("./now.js"), wants: "/v1/now" },
-  { at: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
-  { at: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", under: "/runs", load: loadRun },
-  { at: /^\/machines$/, name: "Machines", load: () => import("./machines.js") },
-  { at: /^\/schedules$/, name: "Schedules", load: () => import("./schedules.js") },
-  { at: /^\/executions$/, name: "Executions", load: () => import("./executions.js") },
-  { at: /^\/executions\/(?<execution>[^/]+)$/, name: "Execution", under: "/executions", load: () => import("./execution.js") },
-  { at: /^\/health$/, name: "Health", load: () => import("./health.js") },
+  { pattern: /^\/$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
+  { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
+  { pattern: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", parentTab: "/runs", load: loadRun },
+  { pattern: /^\/machines$/, name: "Machines", load: () => import("./machines.js") },
+  { pattern: /^\/schedules$/, name: "Schedules", load: () => import("./schedules.js") },
+  { pattern: /^\/executions$/, name: "Executions", load: () => import("./executions.js") },
+  { pattern: /^\/executions\/(?<execution>[^/]+)$/, name: "Execution", parentTab: "/executions", load: () => import("./execution.js") },
+  { pattern: /^\/health$/, name: "Health", load: () => import("./health.js") },
 ];
 const TABS = [
   ["/", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
@@ -22,55 +22,55 @@ const TABS = [
 
 async function loadRun() {
   const { RunPage } = await import("./run.js");
-  return { Page: ({ run, job, hash }) => html`<${RunPage} key=${run} run=${run} job=${job} line=${lineIn(hash)} />` };
+  return { Page: ({ run, job, hash }) => html`<${RunPage} key=${run} run=${run} job=${job} line=${parseLineNumber(hash)} />` };
 }
 
-/** The 120 of `#L120`, or null. */
-function lineIn(hash) {
-  const found = /^#L(\d+)/.exec(hash);
-  return found ? Number(found[1]) : null;
+/** Return the line number in a hash such as `#L120`, or null. */
+function parseLineNumber(hash) {
+  const match = /^#L(\d+)/.exec(hash);
+  return match ? Number(match[1]) : null;
 }
 
-function pageAt(path) {
+function matchRoute(path) {
   for (const page of PAGES) {
-    const found = page.at.exec(path);
-    if (found) {
-      const names = Object.entries(found.groups ?? {}).map(([name, text]) => [name, text && decoded(text)]);
-      return { page, given: Object.fromEntries(names) };
+    const match = page.pattern.exec(path);
+    if (match) {
+      const names = Object.entries(match.groups ?? {}).map(([name, text]) => [name, text && decodeParam(text)]);
+      return { page, params: Object.fromEntries(names) };
     }
   }
-  return { page: null, given: {} };
+  return { page: null, params: {} };
 }
 
-function decoded(text) {
+function decodeParam(text) {
   try {
     return decodeURIComponent(text);
   } catch {
-    return text; // typed by hand: the daemon will say that there is none
+    return text; // malformed, probably typed by hand; the daemon will report it as not found
   }
 }
 
 function App() {
-  const { path, query, hash } = useAddress();
+  const { path, query, hash } = useLocation();
   const { signedIn, connected } = useConnection();
   const main = useRef(null);
-  const { page, given } = pageAt(path);
+  const { page, params } = matchRoute(path);
   useFocusOnNewPage(main, path);
   return html`
-    <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), main.current.focus())}>Skip to the content</a>
-    <${Top} path=${page?.under ?? path} name=${page?.name ?? "Not found"} signedIn=${signedIn} />
+    <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), main.current.focus())}>Skip to content</a>
+    <${Header} path=${page?.parentTab ?? path} name=${page?.name ?? "Not found"} signedIn=${signedIn} />
     <main id="main" ref=${main} tabindex="-1">
-      ${signedIn && !connected ? html`<${Silence} />` : null}
+      ${signedIn && !connected ? html`<${DisconnectedNotice} />` : null}
       ${!signedIn
         ? html`<${SignedOut} />`
         : page
-          ? html`<${Loaded} key=${page.at} page=${page} given=${{ ...given, query, hash }} />`
-          : html`<h1>There is no such page</h1><p>Perhaps <a href="/">what happens now</a> is what you look for.</p>`}
+          ? html`<${LazyPage} key=${page.pattern} page=${page} params=${{ ...params, query, hash }} />`
+          : html`<h1>Page not found</h1><p>Go to the <a href="/">current activity</a>.</p>`}
     </main>`;
 }
 
-function Top({ path, name, signedIn }) {
-  const { data } = useLive(signedIn ? "/v1/status" : null, (change) => change.coterie);
+function Header({ path, name, signedIn }) {
+  const { data } = useLiveQuery(signedIn ? "/v1/status" : null, (change) => change.coterie);
   useEffect(() => {
     if (name) document.title = `${name} · ${data?.coterie_name || "Coterie"}`;
   }, [name, data?.coterie_name]);
@@ -78,50 +78,50 @@ function Top({ path, name, signedIn }) {
     <nav aria-label="Pages">
       ${TABS.map(([to, name]) => html`<a key=${to} href=${to} aria-current=${to === path ? "page" : null}>${name}</a>`)}
     </nav>
-    <p class="coterie"><b>${data?.coterie_name}</b> <span class="quiet-text">${data ? `seen from ${data.name}` : ""}</span></p>
+    <p class="coterie"><b>${data?.coterie_name}</b> <span class="quiet-text">${data ? `viewed from ${data.name}` : ""}</span></p>
   </header>`;
 }
 
-const Silence = () =>
+const DisconnectedNotice = () =>
   html`<p class="notice" role="status">
-    The daemon does not answer. If it was restarted, run <code>coterie dashboard</code>; else this page goes on by itself.
+    The daemon is not responding. Retrying automatically; if it was restarted, run <code>coterie dashboard</code>.
   </p>`;
 
-function Loaded({ page, given }) {
+function LazyPage({ page, params }) {
   const [loaded, setLoaded] = useState({});
   useEffect(() => {
     page.load().then(setLoaded, (error) => {
       console.error(error);
-      setLoaded({ error: new Refusal("this page cannot be shown", "load it again: the daemon may have been upgraded") });
+      setLoaded({ error: new ApiError("cannot load this page", "reload it; the daemon may have been upgraded") });
     });
   }, [page]);
   useEffect(() => {
-    if (loaded.Page) findPlace();
+    if (loaded.Page) restoreScroll();
   }, [loaded]);
-  if (loaded.error) return html`<${Problem} error=${loaded.error} />`;
-  return loaded.Page ? html`<${loaded.Page} ...${given} />` : null;
+  if (loaded.error) return html`<${ErrorMessage} error=${loaded.error} />`;
+  return loaded.Page ? html`<${loaded.Page} ...${params} />` : null;
 }
 
 function SignedOut() {
   return html`<section class="signed-out">
-    <h1>This page needs a new address</h1>
-    <p>Only who may use the daemon may see it. Run this on the daemon's machine, and open what it prints:</p>
+    <h1>Sign in</h1>
+    <p>To sign in, run this command on the daemon's machine and open the URL that it prints:</p>
     <${Command} text="coterie dashboard" />
   </section>`;
 }
 
-/** Lets keyboards and readers go on at the top of a page that was just opened, but not where it was the first. */
+/** Move keyboard and screen reader focus to the main content after navigation, but not on the initial load. */
 function useFocusOnNewPage(main, path) {
-  const before = useRef(path);
+  const previousPath = useRef(path);
   useEffect(() => {
-    if (before.current === path) return;
-    before.current = path;
+    if (previousPath.current === path) return;
+    previousPath.current = path;
     main.current.focus({ preventScroll: true });
   }, [path]);
 }
 
-followLinks();
-await enter();
-const { wants } = pageAt(location.pathname).page ?? {};
-if (wants) askEarly(wants);
+installRouter();
+await initSession();
+const { prefetchPath } = matchRoute(location.pathname).page ?? {};
+if (prefetchPath) prefetch(prefetchPath);
 render(html`<${App} />`, document.getElementById("app"));

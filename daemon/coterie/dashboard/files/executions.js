@@ -1,50 +1,50 @@
-// Executions of this machine: Python workflows and `coterie: 1` files.
+// The list of this machine's executions: Python workflows and `coterie: 1` files.
 
-import { useLive } from "./api.js";
-import { withQuery } from "./address.js";
-import { Ago, Duration, Empty, Head, Problem, Status, html, count } from "./parts.js";
+import { useLiveQuery } from "./api.js";
+import { withQuery } from "./router.js";
+import { RelativeTime, Duration, EmptyState, TableHead, ErrorMessage, Status, html, formatCount } from "./components.js";
 
-/** The states of executions that have not ended. */
-export const GOES_ON = ["pending", "running", "paused"];
-const ENDED = ["completed", "failed", "skipped", "cancelled"];
-const SHOWN = 100;
+/** Statuses of unfinished executions. */
+export const ACTIVE_STATUSES = ["pending", "running", "paused"];
+const FINAL_STATUSES = ["completed", "failed", "skipped", "cancelled"];
+const EXECUTIONS_MAX = 100;
 
 export function Page({ query }) {
   const workflow = query.get("workflow");
-  const path = withQuery("/v1/executions", { workflow, limit: SHOWN });
-  const { data, error } = useLive(path, (change) => change.executions.length > 0);
-  if (!data) return html`<${Problem} error=${error} />`;
+  const path = withQuery("/v1/executions", { workflow, limit: EXECUTIONS_MAX });
+  const { data, error } = useLiveQuery(path, (change) => change.executions.length > 0);
+  if (!data) return html`<${ErrorMessage} error=${error} />`;
   return html`
     <div class="head"><h1>Executions</h1>${workflow ? html`<p>of ${workflow} <a href="/executions">Show all</a></p>` : null}</div>
     ${data.executions.length
       ? html`<table class="executions">
-          <${Head} names=${["Status", "Workflow", "Steps", "Began", "Took"]} />
-          <tbody>${data.executions.map((each) => html`<${Row} key=${each.id} execution=${each} />`)}</tbody>
+          <${TableHead} names=${["Status", "Workflow", "Steps", "Started", "Duration"]} />
+          <tbody>${data.executions.map((execution) => html`<${Row} key=${execution.id} execution=${execution} />`)}</tbody>
         </table>`
-      : html`<${Empty} command="coterie workflow submit words.yml">
-          No workflow in Python and no <code>coterie: 1</code> file has been executed here yet. Submit one:<//>`}`;
+      : html`<${EmptyState} command="coterie workflow submit words.yml">
+          No executions yet. Submit a Python workflow or a <code>coterie: 1</code> file:<//>`}`;
 }
 
 function Row({ execution }) {
-  const at = `/executions/${execution.id}`;
+  const href = `/executions/${execution.id}`;
   return html`<tr>
-    <td><a class="plain" href=${at}><${ExecutionStatus} execution=${execution} /></a></td>
-    <td class="wide"><a href=${at}><b>${execution.name}</b></a>
+    <td><a class="plain" href=${href}><${ExecutionStatus} execution=${execution} /></a></td>
+    <td class="wide"><a href=${href}><b>${execution.name}</b></a>
       ${execution.reason ? html`<p class="message">${execution.reason}</p>` : null}
       ${execution.asks.slice(0, 1).map(({ step, form }) => html`<p>${form.title || step}</p>`)}</td>
-    <td class="when">${stepsDone(execution.counts)}</td>
-    <td class="when"><${Ago} at=${execution.created_at} /></td>
+    <td class="when">${formatStepProgress(execution.counts)}</td>
+    <td class="when"><${RelativeTime} at=${execution.created_at} /></td>
     <td class="when"><${Duration} from=${execution.started_at} to=${execution.ended_at} /></td>
   </tr>`;
 }
 
-/** One that asks waits for whoever looks at it. */
+/** An execution's status, overridden while it is waiting for input. */
 export const ExecutionStatus = ({ execution }) =>
-  execution.asks.length ? html`<${Status} status="asks" text="asks you" />` : html`<${Status} status=${execution.status} />`;
+  execution.asks.length ? html`<${Status} status="asks" text="waiting for input" />` : html`<${Status} status=${execution.status} />`;
 
-/** "9 steps", or "4 of 9 steps". */
-export function stepsDone(counts) {
-  const all = Object.values(counts).reduce((sum, number) => sum + number, 0);
-  const done = ENDED.reduce((sum, state) => sum + (counts[state] ?? 0), 0);
-  return done === all ? count(all, "step") : `${done.toLocaleString("en")} of ${count(all, "step")}`;
+/** Format step progress as "9 steps" or "4 of 9 steps". */
+export function formatStepProgress(counts) {
+  const total = Object.values(counts).reduce((sum, number) => sum + number, 0);
+  const done = FINAL_STATUSES.reduce((sum, state) => sum + (counts[state] ?? 0), 0);
+  return done === total ? formatCount(total, "step") : `${done.toLocaleString("en")} of ${formatCount(total, "step")}`;
 }

@@ -1,101 +1,101 @@
-// Workflows that start by themselves: when next, how it went last; and a way to start each by hand.
+// The schedules page: registered workflows with their next and last runs, and a button to start each manually.
 
-import { get, post, useLive } from "./api.js";
-import { go } from "./address.js";
-import { Ago, Button, Empty, Head, Problem, Status, html, jobPath, useRef, useState } from "./parts.js";
+import { get, post, useLiveQuery } from "./api.js";
+import { navigate } from "./router.js";
+import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, useRef, useState } from "./components.js";
 import { Form } from "./forms.js";
 
-const BY_HAND = "workflow_dispatch";
+const MANUAL_EVENT = "workflow_dispatch";
 
 export function Page() {
-  const { data, error } = useLive("/v1/registrations", (change) => change.coterie || change.runs.length > 0);
-  const { data: watched } = useLive("/v1/repositories", (change) => change.coterie);
-  if (!data) return html`<${Problem} error=${error} />`;
+  const { data, error } = useLiveQuery("/v1/registrations", (change) => change.coterie || change.runs.length > 0);
+  const { data: watched } = useLiveQuery("/v1/repositories", (change) => change.coterie);
+  if (!data) return html`<${ErrorMessage} error=${error} />`;
   return html`
     <div class="head"><h1>Schedules</h1></div>
     ${data.registrations.length
       ? html`<table class="schedules">
-          <${Head} names=${["Workflow", "Starts", "Next", "Last run", null]} />
-          <tbody>${data.registrations.map((each) => html`<${Row} key=${each.name} workflow=${each} />`)}</tbody>
+          <${TableHead} names=${["Workflow", "Triggers", "Next run", "Last run", null]} />
+          <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} />`)}</tbody>
         </table>`
-      : html`<${Empty} command="coterie workflow register .github/workflows/nightly.yml">
-          No workflow starts by itself yet. Register one that has a schedule or listens to events:<//>`}
+      : html`<${EmptyState} command="coterie workflow register .github/workflows/nightly.yml">
+          No workflows are registered. Register one with a schedule or event triggers:<//>`}
     ${watched?.repositories.length ? html`<${Repositories} repositories=${watched.repositories} />` : null}`;
 }
 
 function Row({ workflow }) {
   const next = workflow.schedules.map((schedule) => schedule.next_at).filter(Boolean).sort()[0];
-  const events = workflow.events.filter((event) => event !== "schedule" && event !== BY_HAND);
+  const events = workflow.events.filter((event) => event !== "schedule" && event !== MANUAL_EVENT);
   return html`<tr>
     <td class="wide"><b>${workflow.name}</b></td>
     <td>
       ${workflow.schedules.map(({ cron, timezone }) => html`<div key=${cron}>
         <code>${cron}</code> <span class="quiet-text">${timezone}</span></div>`)}
       ${events.length ? html`<div class="quiet-text">on ${events.join(", ")}</div>` : null}
-      ${events.length || workflow.schedules.length ? null : html`<span class="quiet-text">by hand</span>`}
+      ${events.length || workflow.schedules.length ? null : html`<span class="quiet-text">manual</span>`}
     </td>
-    <td data-label=${next ? "next" : null}>${next ? html`<${Ago} at=${next} />` : null}</td>
+    <td data-label=${next ? "next" : null}>${next ? html`<${RelativeTime} at=${next} />` : null}</td>
     <td data-label="last run">${workflow.last_run
-      ? html`<a class="plain" href=${jobPath(workflow.last_run)}><${Status} status=${workflow.last_status} /></a>
-          ${" "}<${Ago} at=${workflow.last_at} />`
+      ? html`<a class="plain" href=${buildJobPath(workflow.last_run)}><${Status} status=${workflow.last_status} /></a>
+          ${" "}<${RelativeTime} at=${workflow.last_at} />`
       : html`<span class="quiet-text">none yet</span>`}</td>
-    <td class="does"><${Start} workflow=${workflow} /></td>
+    <td class="does"><${RunButton} workflow=${workflow} /></td>
   </tr>`;
 }
 
-/** Starts a workflow by hand: with a form if it takes inputs, else at once. */
-function Start({ workflow }) {
+/** A button that starts a workflow manually, showing a form first if it has inputs. */
+function RunButton({ workflow }) {
   const [inputs, setInputs] = useState([]);
   const dialog = useRef(null);
-  const byHand = workflow.events.includes(BY_HAND);
-  if (!byHand && !workflow.schedules.length) return null;
-  const begin = async () => {
-    const found = byHand ? (await get(`/v1/registrations/inputs?name=${encodeURIComponent(workflow.name)}`)).inputs : [];
-    if (!found.length) return start(workflow, {});
-    setInputs(found);
+  const isManual = workflow.events.includes(MANUAL_EVENT);
+  if (!isManual && !workflow.schedules.length) return null;
+  const onPress = async () => {
+    const declaredInputs = isManual ? (await get(`/v1/registrations/inputs?name=${encodeURIComponent(workflow.name)}`)).inputs : [];
+    if (!declaredInputs.length) return startWorkflow(workflow, {});
+    setInputs(declaredInputs);
     dialog.current.showModal();
   };
-  return html`<${Button} onPress=${begin}>Run now<//>
+  return html`<${Button} onPress=${onPress}>Run now<//>
     <dialog ref=${dialog} aria-label="Run ${workflow.name}">
       <h2>Run ${workflow.name}</h2>
-      <${Form} schema=${schemaOf(inputs)} button="Run" onAnswer=${(values) => start(workflow, texts(values))}>
-        <button type="button" onClick=${() => dialog.current.close()}>Leave it</button>
+      <${Form} schema=${buildSchema(inputs)} button="Run" onSubmit=${(values) => startWorkflow(workflow, stringifyValues(values))}>
+        <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
       <//>
     </dialog>`;
 }
 
-/** The inputs of a workflow as a JSON Schema, as forms have it. */
-function schemaOf(inputs) {
-  const properties = Object.fromEntries(inputs.map((input) => [input.name, fieldOf(input)]));
+/** Convert workflow inputs to a JSON Schema for `Form`. */
+function buildSchema(inputs) {
+  const properties = Object.fromEntries(inputs.map((input) => [input.name, buildField(input)]));
   return { properties, required: inputs.filter((input) => input.required).map((input) => input.name) };
 }
 
-function fieldOf({ name, type, options, description, default: given }) {
-  const told = { title: description ? `${name}: ${description}` : name, default: given ?? undefined };
-  if (type === "boolean") return { ...told, type, default: given === "true" };
-  return type === "choice" ? { ...told, enum: options } : { ...told, type: type === "number" ? type : "string" };
+function buildField({ name, type, options, description, default: defaultValue }) {
+  const field = { title: description ? `${name}: ${description}` : name, default: defaultValue ?? undefined };
+  if (type === "boolean") return { ...field, type, default: defaultValue === "true" };
+  return type === "choice" ? { ...field, enum: options } : { ...field, type: type === "number" ? type : "string" };
 }
 
-/** Inputs go as texts; the workflow says what they mean. */
-const texts = (values) => Object.fromEntries(Object.entries(values).map(([name, value]) => [name, String(value)]));
+/** Convert values to strings; the workflow's input declarations determine their types. */
+const stringifyValues = (values) => Object.fromEntries(Object.entries(values).map(([name, value]) => [name, String(value)]));
 
-async function start(workflow, inputs) {
-  const byHand = workflow.events.includes(BY_HAND);
-  const event = byHand ? BY_HAND : "schedule";
-  const payload = byHand ? {} : { schedule: workflow.schedules[0].cron };
+async function startWorkflow(workflow, inputs) {
+  const isManual = workflow.events.includes(MANUAL_EVENT);
+  const event = isManual ? MANUAL_EVENT : "schedule";
+  const payload = isManual ? {} : { schedule: workflow.schedules[0].cron };
   const { outcomes } = await post("/v1/triggers", { event, payload, inputs, workflow: workflow.name });
   if (!outcomes[0].run) throw new Error(`not started: ${outcomes[0].reason}`);
-  go(jobPath(outcomes[0].run));
+  navigate(buildJobPath(outcomes[0].run));
 }
 
 function Repositories({ repositories }) {
   return html`<section><h2>Watched repositories</h2><table>
-    <${Head} names=${["Repository", "Branches", "Looked at"]} />
-    <tbody>${repositories.map((each) => html`<tr key=${each.directory}>
-      <td class="wide"><b>${each.repository}</b> <code class="quiet-text">${each.directory}</code>
-        ${each.problem ? html`<p class="message">${each.problem}</p>` : null}</td>
-      <td>${each.branches.join(", ") || "all branches"}</td>
-      <td><${Ago} at=${each.looked_at} /></td>
+    <${TableHead} names=${["Repository", "Branches", "Last polled"]} />
+    <tbody>${repositories.map((repository) => html`<tr key=${repository.directory}>
+      <td class="wide"><b>${repository.repository}</b> <code class="quiet-text">${repository.directory}</code>
+        ${repository.problem ? html`<p class="message">${repository.problem}</p>` : null}</td>
+      <td>${repository.branches.join(", ") || "all branches"}</td>
+      <td><${RelativeTime} at=${repository.looked_at} /></td>
     </tr>`)}</tbody>
   </table></section>`;
 }

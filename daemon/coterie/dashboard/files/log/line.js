@@ -1,25 +1,25 @@
-// One line of a log.
+// A single log line.
 
-import { count, html, useState } from "../parts.js";
-import { marked, readLine } from "./text.js";
+import { formatCount, html, useState } from "../components.js";
+import { highlight, parseLine } from "./text.js";
 
-const TOLD = ["error", "warning", "notice"];
+const LABELED_KINDS = ["error", "warning", "notice"];
 
-/** `text` is the line as it is stored; `wanted` is marked in it, and `href` is the address of the line. */
-export function Line({ number, text, wanted = "", isChosen = false, hasTimes = false, href = `#L${number}` }) {
-  const [isWhole, setIsWhole] = useState(false);
-  const { time, kind, parts, more } = readLine(text, isWhole ? Infinity : undefined);
+/** `text` is the raw stored line, `searchText` is highlighted in it, and `href` is the line's permalink. */
+export function Line({ number, text, searchText = "", isSelected = false, showTimestamps = false, href = `#L${number}` }) {
+  const [showAll, setShowAll] = useState(false);
+  const { time, kind, parts, omittedChars } = parseLine(text, showAll ? Infinity : undefined);
   if (kind === "endgroup") return null;
-  return html`<div class="log-line ${kind} ${isChosen ? "chosen" : ""}" id=${`L${number}`}>
+  return html`<div class="log-line ${kind} ${isSelected ? "chosen" : ""}" id=${`L${number}`}>
     <a class="number" href=${href} tabindex="-1" aria-label="Line ${number}">${number}</a>
-    ${hasTimes ? html`<span class="time">${time}</span>` : null}
-    <span class="text">${TOLD.includes(kind) ? html`<b>${kind}: </b>` : null}${marked(parts, wanted).map(drawn)}${
-      more ? html`<button type="button" onClick=${() => setIsWhole(true)}>… ${count(more, "more character")}</button>` : null}</span>
+    ${showTimestamps ? html`<span class="time">${time}</span>` : null}
+    <span class="text">${LABELED_KINDS.includes(kind) ? html`<b>${kind}: </b>` : null}${highlight(parts, searchText).map(renderPart)}${
+      omittedChars ? html`<button type="button" onClick=${() => setShowAll(true)}>… ${formatCount(omittedChars, "more character")}</button>` : null}</span>
   </div>`;
 }
 
-function drawn({ text, colours, href, isMarked }) {
-  const shown = isMarked ? html`<mark>${text}</mark>` : text;
-  if (href) return html`<a class=${colours} href=${href} target="_blank" rel="noreferrer nofollow">${shown}</a>`;
-  return colours ? html`<span class=${colours}>${shown}</span>` : shown;
+function renderPart({ text, classes, href, isHighlighted }) {
+  const content = isHighlighted ? html`<mark>${text}</mark>` : text;
+  if (href) return html`<a class=${classes} href=${href} target="_blank" rel="noreferrer nofollow">${content}</a>`;
+  return classes ? html`<span class=${classes}>${content}</span>` : content;
 }

@@ -1,82 +1,82 @@
-// Looks for a text in a whole log, however long it is: the daemon searches, and the page goes from one line to the next.
+// Log search. The daemon searches the whole log, and this component steps through the matching lines.
 
-import { html, useEffect, useRef, useState } from "../parts.js";
+import { html, useEffect, useRef, useState } from "../components.js";
 
-const PAUSE_MS = 250; // after the last key
+const DEBOUNCE_MS = 250; // delay after the last keystroke
 
-/** `onFind(line, text)` is told each line that one goes to, and null where there is none. */
+/** `onFind(line, text)` is called with each selected match, or with a null line if nothing matches. */
 export function Search({ log, onFind }) {
   const [text, setText] = useState("");
-  const [found, setFound] = useState({ matches: [], more: false, index: 0, text: "" });
+  const [results, setResults] = useState({ matches: [], more: false, index: 0, text: "" });
   const [error, setError] = useState(null);
   const [isBusy, setIsBusy] = useState(false);
   const field = useRef(null);
-  useSlash(field);
+  useSlashShortcut(field);
 
   useEffect(() => {
-    if (text === found.text) return undefined;
-    const timer = setTimeout(() => begin(text), text ? PAUSE_MS : 0);
+    if (text === results.text) return undefined;
+    const timer = setTimeout(() => startSearch(text), text ? DEBOUNCE_MS : 0);
     return () => clearTimeout(timer);
   }, [text]);
 
   const show = (next) => {
-    setFound(next);
+    setResults(next);
     onFind(next.matches[next.index] ?? null, next.text.toLowerCase());
   };
-  const ask = async (wanted, after) => {
+  const fetchMatches = async (query, after) => {
     setError(null);
     setIsBusy(true);
     try {
-      return await log.search(wanted, after);
-    } catch (thrown) {
-      setError(thrown);
+      return await log.search(query, after);
+    } catch (caught) {
+      setError(caught);
       return { matches: [], more: false };
     } finally {
       setIsBusy(false);
     }
   };
-  const begin = async (wanted) => {
-    const answer = wanted ? await ask(wanted, 0) : { matches: [], more: false };
-    if (field.current?.value === wanted) show({ ...answer, index: 0, text: wanted });
+  const startSearch = async (query) => {
+    const response = query ? await fetchMatches(query, 0) : { matches: [], more: false };
+    if (field.current?.value === query) show({ ...response, index: 0, text: query });
   };
-  const move = async (by) => {
-    if (text !== found.text) return begin(text);
-    const { matches, more, index } = found;
+  const move = async (offset) => {
+    if (text !== results.text) return startSearch(text);
+    const { matches, more, index } = results;
     if (!matches.length) return undefined;
-    if (index + by < matches.length) return show({ ...found, index: (index + by + matches.length) % matches.length });
-    const next = more || !log.isOver ? await ask(text, matches.at(-1)) : { matches: [], more: false };
-    if (!next.matches.length) return show({ ...found, more: false, index: 0 });
-    return show({ ...found, matches: [...matches, ...next.matches], more: next.more, index: matches.length });
+    if (index + offset < matches.length) return show({ ...results, index: (index + offset + matches.length) % matches.length });
+    const next = more || !log.isComplete ? await fetchMatches(text, matches.at(-1)) : { matches: [], more: false };
+    if (!next.matches.length) return show({ ...results, more: false, index: 0 });
+    return show({ ...results, matches: [...matches, ...next.matches], more: next.more, index: matches.length });
   };
 
-  const press = (event) => {
+  const onKeyDown = (event) => {
     if (event.key !== "Enter") return;
     event.preventDefault();
     move(event.shiftKey ? -1 : 1);
   };
   return html`<div class="search" role="search">
     <input ref=${field} type="search" aria-label="Search this log" placeholder="Search this log" value=${text} maxlength="200"
-      onInput=${(event) => setText(event.target.value)} onKeyDown=${press} />
-    <span class="found" role="status">${error ? error.message : isBusy ? "looking …" : told(found)}</span>
-    <button type="button" class="quiet" aria-label="Line before" disabled=${!found.matches.length} onClick=${() => move(-1)}>↑</button>
-    <button type="button" class="quiet" aria-label="Next line" disabled=${!found.matches.length} onClick=${() => move(1)}>↓</button>
+      onInput=${(event) => setText(event.target.value)} onKeyDown=${onKeyDown} />
+    <span class="found" role="status">${error ? error.message : isBusy ? "searching…" : formatResults(results)}</span>
+    <button type="button" class="quiet" aria-label="Previous match" disabled=${!results.matches.length} onClick=${() => move(-1)}>↑</button>
+    <button type="button" class="quiet" aria-label="Next match" disabled=${!results.matches.length} onClick=${() => move(1)}>↓</button>
   </div>`;
 }
 
-function told({ matches, more, index, text }) {
+function formatResults({ matches, more, index, text }) {
   if (!text) return "";
-  return matches.length ? `${index + 1} of ${matches.length.toLocaleString("en")}${more ? "+" : ""}` : "not there";
+  return matches.length ? `${index + 1} of ${matches.length.toLocaleString("en")}${more ? "+" : ""}` : "no matches";
 }
 
-/** The key "/" leads to the field, where nothing is being typed. */
-function useSlash(field) {
+/** Focus the field when "/" is pressed outside a form control. */
+function useSlashShortcut(field) {
   useEffect(() => {
-    const listen = (event) => {
+    const onKeyDown = (event) => {
       if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest?.("input, textarea, select")) return;
       event.preventDefault();
       field.current?.focus();
     };
-    addEventListener("keydown", listen);
-    return () => removeEventListener("keydown", listen);
+    addEventListener("keydown", onKeyDown);
+    return () => removeEventListener("keydown", onKeyDown);
   }, []);
 }

@@ -1,22 +1,21 @@
-// What of a log is to be seen: its steps as sections, and in each of them pieces of lines between folded groups.
-// Pure functions: what the daemon tells of a log in, sections and pieces out.
+// Pure functions that divide a log into one section per step, and each section into chunks of lines and folds.
 
-export const PIECE_LINES = 200;
-/** So many lines of a section are there to scroll through; browsers cannot draw pages of any height. */
+export const CHUNK_LINES = 200;
+/** Maximum number of scrollable lines in a section, because browsers limit the height of a page. */
 export const WINDOW_LINES = 200_000;
 
 /**
- * The sections of a log: `[{key, name, from, to, status, step, folds}]`, without lines where `to` is 0. `groups` are those
- * of coterie.log-lines/1, `steps` the records of the job's steps, which there are once it has ended.
+ * Return a log's sections as `[{key, name, from, to, status, step, folds}]`; `to` is 0 for a section without lines.
+ * `groups` comes from coterie.log-lines/1. `steps` holds the step records, which exist once the job has finished.
  */
-export function sectionsOf(groups, total, steps) {
+export function buildSections(groups, total, steps) {
   const headings = groups.filter((group) => group.step !== null);
   const folds = groups.filter((group) => group.step === null);
   const records = new Map(steps.map((step) => [step.number, step]));
   const first = headings[0]?.from ?? total + 1;
   const sections = [];
-  const setUp = headings.length ? "Set up the job" : "Output";
-  if (first > 1) sections.push({ key: "start", name: setUp, from: 1, to: first - 1, status: null, step: null });
+  const setupName = headings.length ? "Set up job" : "Output";
+  if (first > 1) sections.push({ key: "start", name: setupName, from: 1, to: first - 1, status: null, step: null });
   for (const group of headings) {
     const step = records.get(group.step) ?? null;
     records.delete(group.step);
@@ -29,46 +28,46 @@ export function sectionsOf(groups, total, steps) {
   return sections.map((section) => ({ ...section, folds: folds.filter((fold) => fold.from >= section.from && fold.to <= section.to) }));
 }
 
-/** The sections that are open before anybody has touched them: what failed, or the only one. */
-export function openAtFirst(sections) {
+/** Return the sections that are expanded by default: the failed ones, or the only one. */
+export function getDefaultOpenSections(sections) {
   const withLines = sections.filter((section) => section.to);
   return withLines.length === 1 ? withLines : withLines.filter((section) => section.status === "failure");
 }
 
-/** The section that has a line, and the folds that hide it. */
-export function placeOf(line, sections) {
+/** Return the section that contains a line, and the folds that enclose it. */
+export function locateLine(line, sections) {
   const section = sections.find(({ from, to }) => line >= from && line <= to);
   const folds = section?.folds.filter((fold) => line > fold.from && line <= fold.to) ?? [];
   return { section, folds };
 }
 
-/** The part of a section that can be scrolled through: `[from, to]`, around `centre` where the section is larger. */
-export function windowOf({ from, to }, centre) {
+/** Return the scrollable range `[from, to]` of a section, centered on `center` if the section is too large. */
+export function getLineWindow({ from, to }, center) {
   if (to - from < WINDOW_LINES) return [from, to];
-  const start = Math.max(from, Math.min(centre - WINDOW_LINES / 2, to - WINDOW_LINES + 1));
+  const start = Math.max(from, Math.min(center - WINDOW_LINES / 2, to - WINDOW_LINES + 1));
   return [start, start + WINDOW_LINES - 1];
 }
 
 /**
- * Pieces of at most PIECE_LINES lines, `{from, to}`, and between them the headings of folds, `{fold}`. The lines of a
- * fold are there if `open` has its first line. Folds without any are left out.
+ * Return chunks of at most CHUNK_LINES lines, `{from, to}`, interleaved with fold headings, `{fold}`. A fold's lines
+ * are included if `open` contains its first line. Empty folds are omitted.
  */
-export function piecesOf([from, to], folds, open) {
-  const pieces = [];
+export function buildChunks([from, to], folds, open) {
+  const chunks = [];
   let next = from;
   const addLines = (end) => {
     while (next <= end) {
-      const last = Math.min(end, Math.ceil(next / PIECE_LINES) * PIECE_LINES);
-      pieces.push({ from: next, to: last });
+      const last = Math.min(end, Math.ceil(next / CHUNK_LINES) * CHUNK_LINES);
+      chunks.push({ from: next, to: last });
       next = last + 1;
     }
   };
   for (const fold of folds) {
-    if (fold.from < next || fold.from > to) continue; // in a closed one, or out of sight
+    if (fold.from < next || fold.from > to) continue; // inside a collapsed fold, or outside the window
     addLines(fold.from - 1);
-    if (fold.to > fold.from + 1) pieces.push({ fold });
+    if (fold.to > fold.from + 1) chunks.push({ fold });
     next = open.has(fold.from) ? fold.from + 1 : fold.to + 1;
   }
   addLines(to);
-  return pieces;
+  return chunks;
 }

@@ -1,16 +1,16 @@
-// The lines of one log: fetched in pieces when they are to be seen, and the new ones while the job goes on.
+// The data source of a log: fetches chunks of lines on demand, and polls for new lines while the job is running.
 
 import { get } from "../api.js";
-import { useEffect, useMemo, useState } from "../parts.js";
-import { PIECE_LINES } from "./sections.js";
-import { ownLine } from "./text.js";
+import { useEffect, useMemo, useState } from "../components.js";
+import { CHUNK_LINES } from "./sections.js";
+import { stripJobPrefix } from "./text.js";
 
-const LOOK_MS = 1000;
-const RETRY_MS = 5000; // after an answer that was none
-const KEPT_MAX = 200; // pieces; those that were seen last stay
-const CHARS_MAX = 50_000; // of a line; the whole of it is in the download
+const POLL_MS = 1000;
+const RETRY_MS = 5000; // after a failed request
+const CACHED_CHUNKS_MAX = 200; // the least recently used chunks are evicted
+const CHARS_MAX = 50_000; // per line; the download contains the full line
 
-/** The log of a job, as `{log, error}`. `attempt` is null for the one that counts. */
+/** Return a job's LogLines, and re-render when it changes. A null `attempt` selects the current attempt. */
 export function useLog(run, job, attempt) {
   const [, setChanged] = useState(0);
   const log = useMemo(() => new LogLines(run, job, attempt), [run, job, attempt]);
@@ -26,75 +26,75 @@ class LogLines {
     this.total = 0;
     this.groups = [];
     this.prefix = "";
-    this.isOver = false;
-    this.isKnown = false;
+    this.isComplete = false;
+    this.isLoaded = false;
     this.error = null;
-    this.kept = new Map();
+    this.cache = new Map();
   }
 
-  /** Looks for new lines until the log is over, and tells each time that there are some; returns how to end that. */
-  follow(tell) {
+  /** Poll until the log is complete, calling `onChange` after each change. Return a function that stops polling. */
+  follow(onChange) {
     let timer = 0;
-    let ended = false;
-    const look = async () => {
-      const changed = document.hidden ? false : await this.look();
-      if (ended) return;
-      if (changed) tell();
-      if (!this.isOver) timer = setTimeout(look, this.error ? RETRY_MS : LOOK_MS);
+    let isStopped = false;
+    const poll = async () => {
+      const changed = document.hidden ? false : await this.poll();
+      if (isStopped) return;
+      if (changed) onChange();
+      if (!this.isComplete) timer = setTimeout(poll, this.error ? RETRY_MS : POLL_MS);
     };
-    look();
+    poll();
     return () => {
-      ended = true;
+      isStopped = true;
       clearTimeout(timer);
     };
   }
 
-  async look() {
-    const before = [this.total, this.isOver, this.isKnown, this.error?.message].join();
+  async poll() {
+    const previousState = [this.total, this.isComplete, this.isLoaded, this.error?.message].join();
     try {
-      const answer = await this.ask(this.total + 1, 0);
-      this.isKnown = true;
+      const response = await this.fetchLines(this.total + 1, 0);
+      this.isLoaded = true;
       this.error = null;
-      this.total = answer.total;
-      this.groups = answer.groups;
-      this.prefix = answer.prefix;
-      this.isOver = answer.complete;
+      this.total = response.total;
+      this.groups = response.groups;
+      this.prefix = response.prefix;
+      this.isComplete = response.complete;
     } catch (error) {
       this.error = error;
     }
-    return before !== [this.total, this.isOver, this.isKnown, this.error?.message].join();
+    return previousState !== [this.total, this.isComplete, this.isLoaded, this.error?.message].join();
   }
 
-  /** The lines from `from` to `to`, which lie in one piece. */
+  /** Return the lines `from` to `to`, which must be in the same chunk. */
   async lines(from, to) {
-    const first = from - ((from - 1) % PIECE_LINES);
-    let piece = this.kept.get(first);
-    if (!piece || (await piece).length <= to - first) {
-      piece = this.piece(first);
-      piece.catch(() => this.kept.delete(first));
+    const first = from - ((from - 1) % CHUNK_LINES);
+    let chunk = this.cache.get(first);
+    if (!chunk || (await chunk).length <= to - first) {
+      chunk = this.fetchChunk(first);
+      chunk.catch(() => this.cache.delete(first));
     }
-    this.kept.delete(first);
-    this.kept.set(first, piece);
-    if (this.kept.size > KEPT_MAX) this.kept.delete(this.kept.keys().next().value);
-    return (await piece).slice(from - first, to - first + 1);
+    this.cache.delete(first);
+    this.cache.set(first, chunk);
+    if (this.cache.size > CACHED_CHUNKS_MAX) this.cache.delete(this.cache.keys().next().value);
+    return (await chunk).slice(from - first, to - first + 1);
   }
 
-  /** The lines of a piece that there are, null for those of other jobs. Of very long lines an answer has fewer than were asked for. */
-  async piece(first) {
+  /** Fetch a chunk, with null for other jobs' lines. Very long lines can make this take several requests. */
+  async fetchChunk(first) {
     const lines = [];
-    let answer;
+    let response;
     do {
-      answer = await this.ask(first + lines.length, PIECE_LINES - lines.length);
-      lines.push(...answer.lines.map((line) => ownLine(line.slice(0, CHARS_MAX), answer.prefix)));
-    } while (answer.lines.length && lines.length < PIECE_LINES && first + lines.length <= answer.total);
+      response = await this.fetchLines(first + lines.length, CHUNK_LINES - lines.length);
+      lines.push(...response.lines.map((line) => stripJobPrefix(line.slice(0, CHARS_MAX), response.prefix)));
+    } while (response.lines.length && lines.length < CHUNK_LINES && first + lines.length <= response.total);
     return lines;
   }
 
-  ask(from, count) {
+  fetchLines(from, count) {
     return get(`${this.path}?${new URLSearchParams({ ...this.attempt, from, count })}`);
   }
 
-  /** The numbers of lines that contain `text`, after a line: `{matches, more}`. */
+  /** Return the numbers of the lines after `after` that contain `text`, as `{matches, more}`. */
   search(text, after) {
     return get(`${this.searchPath}?${new URLSearchParams({ ...this.attempt, text, after })}`);
   }

@@ -1,125 +1,128 @@
-// A step in a log: its heading, and below it the lines, of which only those near to what is in sight are drawn.
+// A step in a log: its heading and its lines. Only lines near the viewport are rendered.
 
-import { Shape, count, duration, html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../parts.js";
+import { StatusIcon, formatCount, formatDuration, html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../components.js";
 import { Line } from "./line.js";
-import { piecesOf, windowOf } from "./sections.js";
+import { buildChunks, getLineWindow } from "./sections.js";
 
-const LINE_PX = 18; // as run.css has it; a wrapped line is higher, which is measured once it was drawn
-const NEAR_PX = 1200;
+const LINE_PX = 18; // must match run.css; wrapped lines are taller, and are measured after rendering
+const OVERSCAN_PX = 1200;
 const RETRY_MS = 2000;
 const BELOW_HEADING_PX = 100;
 
-/** `section` is one of `sectionsOf`, `opened` what `useOpened` gives; `look` has `wanted`, `chosen` and `hasTimes`. */
-export function Step({ section, log, opened, look }) {
+/**
+ * `section` comes from `buildSections` and `expansion` from `useExpansion`. `display` is `{searchText, selected,
+ * showTimestamps}`.
+ */
+export function Step({ section, log, expansion, display }) {
   const { name, status, step, to } = section;
-  const isOpen = opened.isOpen(section);
-  const kind = status ?? (!log.isOver && to === log.total ? "running" : "");
+  const isOpen = expansion.isOpen(section);
+  const kind = status ?? (!log.isComplete && to === log.total ? "running" : "");
   const title = html`
-    ${kind ? html`<${Shape} kind=${kind} /><span class="unseen">${kind}: </span>` : html`<span class="shape"></span>`}
+    ${kind ? html`<${StatusIcon} kind=${kind} /><span class="unseen">${kind}: </span>` : html`<span class="shape"></span>`}
     <span class="job-name">${name}</span>`;
   if (!to) return html`<section class="step"><h2 class="without">${title}<span>${step.reason || status}</span></h2></section>`;
   const seconds = step ? (Date.parse(step.ended_at) - Date.parse(step.started_at)) / 1000 : 0;
   return html`<section class="step ${isOpen ? "open" : ""}">
-    <h2><button type="button" aria-expanded=${isOpen} onClick=${() => opened.toggle(section)}>
-      ${title}${step ? html`<span class="duration">${duration(seconds)}</span>` : null}
+    <h2><button type="button" aria-expanded=${isOpen} onClick=${() => expansion.toggle(section)}>
+      ${title}${step ? html`<span class="duration">${formatDuration(seconds)}</span>` : null}
     </button></h2>
-    ${isOpen ? html`<${Lines} section=${section} log=${log} opened=${opened} look=${look} />` : null}
+    ${isOpen ? html`<${Lines} section=${section} log=${log} expansion=${expansion} display=${display} />` : null}
   </section>`;
 }
 
-function Lines({ section, log, opened, look }) {
+function Lines({ section, log, expansion, display }) {
   const { from, to, folds } = section;
-  const { target, openFolds } = opened;
-  const [centre, setCentre] = useState(log.isOver && section.status !== "failure" ? from : to);
+  const { target, openFolds } = expansion;
+  const [center, setCenter] = useState(log.isComplete && section.status !== "failure" ? from : to);
   useEffect(() => {
-    if (target && target.line >= from && target.line <= to) setCentre(target.line);
+    if (target && target.line >= from && target.line <= to) setCenter(target.line);
   }, [target]);
-  const [first, last] = windowOf(section, centre);
-  const pieces = useMemo(() => piecesOf([first, last], folds, openFolds), [first, last, folds, openFolds]);
-  const more = (lines, which, next) =>
-    lines ? html`<button type="button" class="quiet" onClick=${() => opened.reveal(next)}>${count(lines, `${which} line`)}</button>` : null;
+  const [first, last] = getLineWindow(section, center);
+  const chunks = useMemo(() => buildChunks([first, last], folds, openFolds), [first, last, folds, openFolds]);
+  const renderMoreButton = (lines, direction, next) =>
+    lines ? html`<button type="button" class="quiet" onClick=${() => expansion.reveal(next)}>${formatCount(lines, `${direction} line`)}</button>` : null;
   return html`<div class="lines">
-    ${more(first - from, "earlier", first - 1)}
-    ${pieces.map((piece) => (piece.fold
-      ? html`<${Fold} key=${`fold ${piece.fold.from}`} fold=${piece.fold} isHeading=${piece.fold.from === from} opened=${opened} />`
-      : html`<${Piece} key=${piece.from} ...${piece} log=${log} target=${target} look=${look} />`))}
-    ${more(to - last, "later", last + 1)}
+    ${renderMoreButton(first - from, "earlier", first - 1)}
+    ${chunks.map((chunk) => (chunk.fold
+      ? html`<${Fold} key=${`fold ${chunk.fold.from}`} fold=${chunk.fold} isHeading=${chunk.fold.from === from} expansion=${expansion} />`
+      : html`<${Chunk} key=${chunk.from} ...${chunk} log=${log} target=${target} display=${display} />`))}
+    ${renderMoreButton(to - last, "later", last + 1)}
   </div>`;
 }
 
-function Fold({ fold, isHeading, opened }) {
-  return html`<button type="button" class="fold" aria-expanded=${opened.openFolds.has(fold.from)} onClick=${() => opened.toggleFold(fold)}>
+function Fold({ fold, isHeading, expansion }) {
+  return html`<button type="button" class="fold" aria-expanded=${expansion.openFolds.has(fold.from)} onClick=${() => expansion.toggleFold(fold)}>
     <span class="number">${fold.from}</span>
-    <span class="text">${isHeading ? "What it runs" : fold.name}${" "}<span class="quiet-text">${count(fold.to - fold.from - 1, "line")}</span></span>
+    <span class="text">${isHeading ? "Command" : fold.name}${" "}<span class="quiet-text">${formatCount(fold.to - fold.from - 1, "line")}</span></span>
   </button>`;
 }
 
-/** Some lines, drawn while they are near to what is in sight; else a room of their height. */
-function Piece({ log, from, to, target, look }) {
-  const { wanted, chosen, hasTimes } = look;
+/** A chunk of lines, rendered when near the viewport and otherwise replaced by a placeholder of the same height. */
+function Chunk({ log, from, to, target, display }) {
+  const { searchText, selected, showTimestamps } = display;
   const element = useRef(null);
-  const [isNear, height] = useNear(element, (to - from + 1) * LINE_PX);
+  const [isNear, height] = useNearViewport(element, (to - from + 1) * LINE_PX);
   const isTarget = target && !target.isReached && target.line >= from && target.line <= to;
   const lines = useLines(log, from, to, isNear || isTarget);
   useLayoutEffect(() => {
     if (!isTarget || !lines || target.line - from >= lines.length) return;
     target.isReached = true;
-    const before = [...element.current.children].findLast((line) => Number(line.id.slice(1)) <= target.line);
-    bringIntoSight(before ?? element.current); // ends of groups are not shown
+    const nearestLine = [...element.current.children].findLast((line) => Number(line.id.slice(1)) <= target.line);
+    scrollToLine(nearestLine ?? element.current); // group end markers are not rendered
   });
-  const isChosen = (line) => chosen !== null && line >= chosen[0] && line <= chosen[1];
-  const drawn = useMemo(
-    () => lines?.map((text, index) => text !== null && html`<${Line} key=${from + index} number=${from + index} text=${text} wanted=${wanted}
-      isChosen=${isChosen(from + index)} hasTimes=${hasTimes} />`),
-    [lines, wanted, chosen, hasTimes],
+  const isSelected = (line) => selected !== null && line >= selected[0] && line <= selected[1];
+  const rendered = useMemo(
+    () => lines?.map((text, index) => text !== null && html`<${Line} key=${from + index} number=${from + index} text=${text} searchText=${searchText}
+      isSelected=${isSelected(from + index)} showTimestamps=${showTimestamps} />`),
+    [lines, searchText, selected, showTimestamps],
   );
-  return html`<div ref=${element} style=${{ height: drawn ? "auto" : `${height}px` }}>${drawn}</div>`;
+  return html`<div ref=${element} style=${{ height: rendered ? "auto" : `${height}px` }}>${rendered}</div>`;
 }
 
-function useLines(log, from, to, isWanted) {
+function useLines(log, from, to, shouldLoad) {
   const [lines, setLines] = useState(null);
   useEffect(() => {
-    if (!isWanted) {
+    if (!shouldLoad) {
       setLines(null);
       return undefined;
     }
-    let isOld = false;
+    let isStale = false;
     let timer = 0;
     const load = () =>
       log.lines(from, to).then(
-        (found) => isOld || setLines(found),
-        () => isOld || (timer = setTimeout(load, RETRY_MS)), // the log itself tells what is wrong
+        (loaded) => isStale || setLines(loaded),
+        () => isStale || (timer = setTimeout(load, RETRY_MS)), // the log viewer displays the error
       );
     load();
     return () => {
-      isOld = true;
+      isStale = true;
       clearTimeout(timer);
     };
-  }, [log, from, to, isWanted]);
+  }, [log, from, to, shouldLoad]);
   return lines;
 }
 
-// One observer for all pieces. It tells each when it comes near to what is in sight, and how high it was when it leaves.
-const pieces = new WeakMap();
+// One observer for all chunks. It reports when a chunk nears the viewport, and its height when it leaves.
+const visibilityCallbacks = new WeakMap();
 const observer = new IntersectionObserver(
   (entries) => {
-    for (const entry of entries) pieces.get(entry.target)?.(entry.isIntersecting, entry.boundingClientRect.height);
+    for (const entry of entries) visibilityCallbacks.get(entry.target)?.(entry.isIntersecting, entry.boundingClientRect.height);
   },
-  { rootMargin: `${NEAR_PX}px 0px` },
+  { rootMargin: `${OVERSCAN_PX}px 0px` },
 );
 
-function useNear(element, estimate) {
-  const [[isNear, height], setSeen] = useState([false, 0]);
+function useNearViewport(element, estimate) {
+  const [[isNear, height], setVisibility] = useState([false, 0]);
   useEffect(() => {
     const observed = element.current;
-    pieces.set(observed, (near, measured) => setSeen([near, near ? 0 : measured]));
+    visibilityCallbacks.set(observed, (near, measured) => setVisibility([near, near ? 0 : measured]));
     observer.observe(observed);
     return () => observer.unobserve(observed);
   }, []);
   return [isNear, height || estimate];
 }
 
-function bringIntoSight(line) {
+function scrollToLine(line) {
   const { top, bottom } = line.getBoundingClientRect();
   if (top < BELOW_HEADING_PX || bottom > innerHeight) line.scrollIntoView({ block: "center" });
 }

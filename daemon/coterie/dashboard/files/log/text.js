@@ -1,75 +1,75 @@
-// A line of a log as people read it: what it is, its colours by classes, and no other commands of terminals.
-// Pure functions: text in, parts out.
+// Pure functions that parse a log line: detect its kind, turn ANSI colors into CSS classes, and strip all other control
+// sequences.
 
 const TIME = /^\d{4}-\d\d-\d\dT(\d\d:\d\d:\d\d\.\d{3})Z ?/;
 const TIME_CHARS = "2026-11-21T14:31:00.123Z ".length;
-// Where jobs share a log, the name of one may stand before.
+// In a log shared by several jobs, a job name may precede the marker.
 const MARKER = /^((?:[^|]{1,200} \| )?)##\[(error|warning|notice|debug|group|endgroup|command)\]/;
-// Colours; then titles of windows and links, movements of the cursor, other commands, and characters without a shape, of
-// which some turn the direction of a text.
-const COMMANDS = new RegExp(
+// In order: colors; window titles and hyperlinks; cursor movements; other escape sequences; and non-printing
+// characters, including bidirectional overrides.
+const CONTROL_SEQUENCES = new RegExp(
   [
     "\\x1b\\[([0-9;:]*)m", "\\x1b[\\]PX^_][^\\x07\\x1b]*(?:\\x07|\\x1b\\\\)?", "\\x1b\\[[0-?]*[ -/]*[@-~]?",
     "\\x1b[ -/]*[0-~]?", "[\\x00-\\x08\\x0b-\\x1f\\x7f-\\x9f\\u202a-\\u202e\\u2066-\\u2069]",
   ].join("|"),
   "g",
 );
-const ADDRESS = /https?:\/\/[^\s<>"'`\x1b]*[^\s<>"'`\x1b.,;:!?)\]}]/g;
-const NAMES = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "white"];
+const URL_PATTERN = /https?:\/\/[^\s<>"'`\x1b]*[^\s<>"'`\x1b.,;:!?)\]}]/g;
+const COLOR_NAMES = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "white"];
 export const CHARS_MAX = 4000;
-const MARKS_MAX = 50;
+const HIGHLIGHTS_MAX = 50;
 
-/** `{time, kind, parts, more}` of a line as it is stored; `more` counts the characters that are left out. */
-export function readLine(stored, charsMax = CHARS_MAX) {
+/** Parse a stored line into `{time, kind, parts, omittedChars}`. */
+export function parseLine(stored, charsMax = CHARS_MAX) {
   const time = TIME.exec(stored);
   let text = time ? stored.slice(time[0].length) : stored;
   const marker = MARKER.exec(text);
   if (marker) text = marker[1] + text.slice(marker[0].length);
-  const more = Math.max(0, text.length - charsMax);
-  return { time: time?.[1] ?? "", kind: marker?.[2] ?? "", parts: partsOf(lastShown(text.slice(0, charsMax))), more };
+  const omittedChars = Math.max(0, text.length - charsMax);
+  return { time: time?.[1] ?? "", kind: marker?.[2] ?? "", parts: splitIntoParts(applyCarriageReturns(text.slice(0, charsMax))), omittedChars };
 }
 
-/** A line as if its job had a log of its own; null for one of another job, which has another `prefix`. */
-export function ownLine(stored, prefix) {
+/** Remove the job's `prefix` from a line of a shared log. Return null if the line belongs to another job. */
+export function stripJobPrefix(stored, prefix) {
   if (!prefix) return stored;
   return stored.startsWith(prefix, TIME_CHARS) ? stored.slice(0, TIME_CHARS) + stored.slice(TIME_CHARS + prefix.length) : null;
 }
 
-/** What a line says, without its time and colours. */
-export const plainText = (stored) => readLine(stored, Infinity).parts.map((part) => part.text).join("");
+/** Return a line's text without timestamp and colors. */
+export const toPlainText = (stored) => parseLine(stored, Infinity).parts.map((part) => part.text).join("");
 
-/** Programs that show a progress write over their line: what they wrote last is what a terminal shows. */
-const lastShown = (text) => (text.includes("\r") ? text.replace(/\r+$/, "").split("\r").at(-1) : text);
+/** Keep only the text after the last carriage return, as a terminal would for a progress bar. */
+const applyCarriageReturns = (text) => (text.includes("\r") ? text.replace(/\r+$/, "").split("\r").at(-1) : text);
 
-/** `[{text, colours, href}]`; `colours` are classes. */
-function partsOf(text) {
+/** Split text into `[{text, classes, href}]`. */
+function splitIntoParts(text) {
   const parts = [];
-  let look = {};
-  let at = 0;
-  for (const command of text.matchAll(COMMANDS)) {
-    add(parts, text.slice(at, command.index), look);
-    if (command[1] !== undefined) look = changed(look, command[1]);
-    at = command.index + command[0].length;
+  let style = {};
+  let offset = 0;
+  for (const command of text.matchAll(CONTROL_SEQUENCES)) {
+    appendParts(parts, text.slice(offset, command.index), style);
+    if (command[1] !== undefined) style = applySgr(style, command[1]);
+    offset = command.index + command[0].length;
   }
-  add(parts, text.slice(at), look);
+  appendParts(parts, text.slice(offset), style);
   return parts;
 }
 
-function add(parts, text, look) {
-  const colours = Object.values(look).join(" ");
-  let at = 0;
-  for (const address of text.matchAll(ADDRESS)) {
-    if (address.index > at) parts.push({ text: text.slice(at, address.index), colours, href: null });
-    parts.push({ text: address[0], colours, href: address[0] });
-    at = address.index + address[0].length;
+function appendParts(parts, text, style) {
+  const classes = Object.values(style).join(" ");
+  let offset = 0;
+  for (const url of text.matchAll(URL_PATTERN)) {
+    if (url.index > offset) parts.push({ text: text.slice(offset, url.index), classes, href: null });
+    parts.push({ text: url[0], classes, href: url[0] });
+    offset = url.index + url[0].length;
   }
-  if (at < text.length) parts.push({ text: text.slice(at), colours, href: null });
+  if (offset < text.length) parts.push({ text: text.slice(offset), classes, href: null });
 }
 
-/** The look after a colour command of ECMA-48, such as `1;31`. */
-function changed(look, command) {
+/** Return the style that results from an ECMA-48 SGR sequence such as `1;31`. */
+function applySgr(style, command) {
   const codes = command.split(/[;:]/).map(Number);
-  let next = { ...look };
+  let next = { ...style };
   while (codes.length) {
     const code = codes.shift();
     if (code === 0) next = {};
@@ -84,57 +84,57 @@ function changed(look, command) {
     else if (code === 27) delete next.inverse;
     else if (code === 39) delete next.ink;
     else if (code === 49) delete next.paper;
-    else if (code === 38 || code === 48) setColour(next, code === 38 ? "ink" : "paper", longColour(codes));
-    else if (code >= 30 && code <= 37) setColour(next, "ink", code - 30);
-    else if (code >= 40 && code <= 47) setColour(next, "paper", code - 40);
-    else if (code >= 90 && code <= 97) setColour(next, "ink", code - 90);
-    else if (code >= 100 && code <= 107) setColour(next, "paper", code - 100);
+    else if (code === 38 || code === 48) setColor(next, code === 38 ? "ink" : "paper", parseExtendedColor(codes));
+    else if (code >= 30 && code <= 37) setColor(next, "ink", code - 30);
+    else if (code >= 40 && code <= 47) setColor(next, "paper", code - 40);
+    else if (code >= 90 && code <= 97) setColor(next, "ink", code - 90);
+    else if (code >= 100 && code <= 107) setColor(next, "paper", code - 100);
   }
   return next;
 }
 
-function setColour(look, what, number) {
-  if (number === null) delete look[what];
-  else look[what] = `${what}-${NAMES[number]}`;
+function setColor(style, property, number) {
+  if (number === null) delete style[property];
+  else style[property] = `${property}-${COLOR_NAMES[number]}`;
 }
 
-/** One of 256 colours, or of all, as the nearest of the eight that can be read in both themes. */
-function longColour(codes) {
+/** Map a 256-color or RGB value to the nearest of the eight colors that are readable in both themes. */
+function parseExtendedColor(codes) {
   const kind = codes.shift();
   if (kind === 5) {
     const number = codes.shift() ?? 0;
     if (number < 16) return number % 8;
     if (number >= 232) return null;
     const cube = number - 16;
-    return nearest([Math.floor(cube / 36), Math.floor(cube / 6) % 6, cube % 6].map((part) => part / 5));
+    return findNearestColor([Math.floor(cube / 36), Math.floor(cube / 6) % 6, cube % 6].map((channel) => channel / 5));
   }
-  return kind === 2 ? nearest(codes.splice(0, 3).map((part) => part / 255)) : null;
+  return kind === 2 ? findNearestColor(codes.splice(0, 3).map((channel) => channel / 255)) : null;
 }
 
-function nearest(parts) {
-  const most = Math.max(...parts);
-  if (most - Math.min(...parts) < 0.15) return null; // a grey: the page has its own
-  return parts.reduce((number, part, bit) => number + (part > most * 0.6 ? 2 ** bit : 0), 0);
+function findNearestColor(channels) {
+  const brightest = Math.max(...channels);
+  if (brightest - Math.min(...channels) < 0.15) return null; // gray: use the theme's default color
+  return channels.reduce((number, channel, bit) => number + (channel > brightest * 0.6 ? 2 ** bit : 0), 0);
 }
 
-/** The parts with those pieces marked that are `wanted`, in upper or lower case. */
-export function marked(parts, wanted) {
-  if (!wanted) return parts;
-  const whole = parts.map((part) => part.text).join("").toLowerCase();
-  const found = [];
-  for (let at = whole.indexOf(wanted); at >= 0 && found.length < MARKS_MAX; at = whole.indexOf(wanted, at + wanted.length)) {
-    found.push(at);
+/** Return the parts, split so that case-insensitive matches of `searchText` are highlighted. */
+export function highlight(parts, searchText) {
+  if (!searchText) return parts;
+  const lowerText = parts.map((part) => part.text).join("").toLowerCase();
+  const matches = [];
+  for (let offset = lowerText.indexOf(searchText); offset >= 0 && matches.length < HIGHLIGHTS_MAX; offset = lowerText.indexOf(searchText, offset + searchText.length)) {
+    matches.push(offset);
   }
-  if (!found.length) return parts;
-  const cuts = found.flatMap((at) => [at, at + wanted.length]);
+  if (!matches.length) return parts;
+  const boundaries = matches.flatMap((offset) => [offset, offset + searchText.length]);
   const result = [];
   let start = 0;
   for (const part of parts) {
     const end = start + part.text.length;
-    const inside = [start, ...cuts.filter((cut) => cut > start && cut < end), end];
-    for (let i = 1; i < inside.length; i++) {
-      const isMarked = found.some((at) => inside[i - 1] >= at && inside[i - 1] < at + wanted.length);
-      result.push({ ...part, text: part.text.slice(inside[i - 1] - start, inside[i] - start), isMarked });
+    const offsets = [start, ...boundaries.filter((boundary) => boundary > start && boundary < end), end];
+    for (let i = 1; i < offsets.length; i++) {
+      const isHighlighted = matches.some((offset) => offsets[i - 1] >= offset && offsets[i - 1] < offset + searchText.length);
+      result.push({ ...part, text: part.text.slice(offsets[i - 1] - start, offsets[i] - start), isHighlighted });
     }
     start = end;
   }

@@ -1,70 +1,70 @@
-// What failed in a run, and on which line: the jobs that failed, with the last lines of the step that did.
+// A run's failed jobs, each with the last lines of its failed step.
 
 import { get } from "../api.js";
-import { Shape, ShowMore, html, jobPath, useEffect, useMemo, useState } from "../parts.js";
+import { StatusIcon, ShowMore, html, buildJobPath, useEffect, useMemo, useState } from "../components.js";
 import { Line } from "../log/line.js";
-import { ownLine } from "../log/text.js";
+import { stripJobPrefix } from "../log/text.js";
 import { Annotation } from "./annotations.js";
-import { shortNames } from "./jobnames.js";
+import { buildShortNames } from "./jobnames.js";
 
-export const FAILURES_SHOWN = 5;
-const ERRORS_SHOWN = 10;
-const LAST_LINES = 12;
-const LOOKED_AT = 100;
+export const VISIBLE_FAILURES_MAX = 5;
+const VISIBLE_ERRORS_MAX = 10;
+const TAIL_LINES = 12;
+const FETCHED_LINES = 100;
 
-/** `failed` are jobs of the run, `steps` the records of those that have ended, by id. */
+/** `failed` lists the run's failed jobs. `steps` holds the step records of finished jobs by ID. */
 export function Failures({ run, failed, steps }) {
-  const [isWhole, setIsWhole] = useState(false);
-  const names = useMemo(() => shortNames(run.jobs), [run.jobs]);
+  const [showAll, setShowAll] = useState(false);
+  const names = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
   if (!failed.length) return null;
-  const shown = isWhole ? failed : failed.slice(0, FAILURES_SHOWN);
+  const visible = showAll ? failed : failed.slice(0, VISIBLE_FAILURES_MAX);
   return html`<section class="failures" aria-labelledby="failures">
-    <h2 id="failures">What failed</h2>
-    ${shown.map((job) => html`<${FailedJob} key=${job.id} run=${run.run} job=${job} name=${names.get(job.id)} steps=${steps.get(job.id) ?? []} />`)}
-    <${ShowMore} left=${failed.length - shown.length} onPress=${() => setIsWhole(true)} />
+    <h2 id="failures">Failures</h2>
+    ${visible.map((job) => html`<${FailedJob} key=${job.id} run=${run.run} job=${job} name=${names.get(job.id)} steps=${steps.get(job.id) ?? []} />`)}
+    <${ShowMore} remaining=${failed.length - visible.length} onPress=${() => setShowAll(true)} />
   </section>`;
 }
 
 function FailedJob({ run, job, name, steps }) {
-  const step = steps.find((each) => each.conclusion === "failure");
-  const errors = step?.annotations.filter((each) => each.level === "error" && each.message !== step.reason) ?? [];
-  const end = useEndOf(run, job);
-  const line = end?.find(({ text }) => text.includes("##[error]")) ?? end?.at(-1);
+  const step = steps.find((record) => record.conclusion === "failure");
+  const errors = step?.annotations.filter((annotation) => annotation.level === "error" && annotation.message !== step.reason) ?? [];
+  const tail = useLogTail(run, job);
+  const line = tail?.find(({ text }) => text.includes("##[error]")) ?? tail?.at(-1);
   return html`<article class="failed-job">
-    <h3><${Shape} kind="failure" />
-      <a href=${jobPath(run, job.id, line?.number)} title=${job.id}>${name}${step ? html` › ${step.name}` : null}</a></h3>
-    ${errors.slice(0, ERRORS_SHOWN).map((each, index) => html`<${Annotation} key=${index} annotation=${each} />`)}
+    <h3><${StatusIcon} kind="failure" />
+      <a href=${buildJobPath(run, job.id, line?.number)} title=${job.id}>${name}${step ? html` › ${step.name}` : null}</a></h3>
+    ${errors.slice(0, VISIBLE_ERRORS_MAX).map((annotation, index) => html`<${Annotation} key=${index} annotation=${annotation} />`)}
     ${errors.length ? null : html`<p class="message">${step?.reason || job.reason}</p>`}
-    ${end?.length === 0
+    ${tail?.length === 0
       ? null
-      : html`<div class="log end ${end ? "" : "awaited"}">${end?.map(({ number, text }) => html`<${Line} key=${number}
-          number=${number} text=${text} href=${jobPath(run, job.id, number)} />`)}</div>`}
+      : html`<div class="log end ${tail ? "" : "awaited"}">${tail?.map(({ number, text }) => html`<${Line} key=${number}
+          number=${number} text=${text} href=${buildJobPath(run, job.id, number)} />`)}</div>`}
   </article>`;
 }
 
-/** The last lines of the step that failed, as `[{number, text}]`; null until they are there. */
-function useEndOf(run, job) {
-  const [end, setEnd] = useState(null);
+/** Return the last lines of the failed step as `[{number, text}]`, or null while loading. */
+function useLogTail(run, job) {
+  const [tail, setTail] = useState(null);
   useEffect(() => {
-    let isOld = false;
-    endOf(run, job).then((lines) => isOld || setEnd(lines), () => isOld || setEnd([])); // the page of the job tells why
+    let isStale = false;
+    fetchLogTail(run, job).then((lines) => isStale || setTail(lines), () => isStale || setTail([])); // the job page shows the error
     return () => {
-      isOld = true;
+      isStale = true;
     };
   }, [run, job.id, job.attempt]);
-  return end;
+  return tail;
 }
 
-async function endOf(run, job) {
+async function fetchLogTail(run, job) {
   const path = `/v1/workflows/${run}/lines/${encodeURIComponent(job.id)}`;
-  let answer = await get(`${path}?from=${-LOOKED_AT}&count=${LOOKED_AT}`);
-  const step = answer.groups.find((group) => group.step !== null && group.status === "failure");
-  const { from, to } = step ?? { from: 1, to: answer.total };
-  if (to - LAST_LINES < answer.first && answer.first > 1) {
-    answer = await get(`${path}?from=${Math.max(1, to - LOOKED_AT + 1)}&count=${LOOKED_AT}`);
+  let response = await get(`${path}?from=${-FETCHED_LINES}&count=${FETCHED_LINES}`);
+  const step = response.groups.find((group) => group.step !== null && group.status === "failure");
+  const { from, to } = step ?? { from: 1, to: response.total };
+  if (to - TAIL_LINES < response.first && response.first > 1) {
+    response = await get(`${path}?from=${Math.max(1, to - FETCHED_LINES + 1)}&count=${FETCHED_LINES}`);
   }
-  const heading = answer.groups.find((group) => group.step === null && group.from === from);
+  const heading = response.groups.find((group) => group.step === null && group.from === from);
   const isOutput = ({ number, text }) => text !== null && number > (heading?.to ?? from - 1) && number <= to;
-  const lines = answer.lines.map((text, index) => ({ number: answer.first + index, text: ownLine(text, answer.prefix) }));
-  return lines.filter(isOutput).slice(-LAST_LINES);
+  const lines = response.lines.map((text, index) => ({ number: response.first + index, text: stripJobPrefix(text, response.prefix) }));
+  return lines.filter(isOutput).slice(-TAIL_LINES);
 }

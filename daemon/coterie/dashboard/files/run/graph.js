@@ -1,18 +1,18 @@
-// The graph of a run: its jobs as boxes of links, from left to right by what they need.
+// A run's dependency graph, with jobs as boxes ordered from left to right.
 
-import { Shape, duration, html, jobPath, useMemo, useState } from "../parts.js";
-import { BOX_WIDTH, counted, graphOf } from "./layers.js";
-import { cellLabels } from "./jobnames.js";
+import { StatusIcon, formatDuration, html, buildJobPath, useMemo, useState } from "../components.js";
+import { BOX_WIDTH, countByStatus, layoutGraph } from "./layout.js";
+import { buildMatrixLabels } from "./jobnames.js";
 
-/** `jobs` are those of coterie.run/1. */
+/** `jobs` comes from coterie.run/1. */
 export function Graph({ run, jobs }) {
-  const [unfolded, setUnfolded] = useState(new Set());
-  const { boxes, lines, width, height } = useMemo(() => graphOf(jobs, unfolded), [jobs, unfolded]);
-  const toggle = (key) => setUnfolded(unfolded.symmetricDifference(new Set([key])));
+  const [expanded, setExpanded] = useState(new Set());
+  const { boxes, lines, width, height } = useMemo(() => layoutGraph(jobs, expanded), [jobs, expanded]);
+  const toggle = (key) => setExpanded(expanded.symmetricDifference(new Set([key])));
   return html`<div class="graph">
     <div class="canvas" style=${{ width: px(width), height: px(height) }}>
       <svg width=${width} height=${height} aria-hidden="true">${lines.map((line) => html`<path d=${line} />`)}</svg>
-      <ul aria-label="Jobs, in the order of what they need">
+      <ul aria-label="Jobs in dependency order">
         ${boxes.map((box) => html`<${Box} key=${box.key} run=${run} box=${box} onToggle=${() => toggle(box.key)} />`)}
       </ul>
     </div>
@@ -20,31 +20,31 @@ export function Graph({ run, jobs }) {
 }
 
 function Box({ run, box, onToggle }) {
-  const place = { left: px(box.x), top: px(box.y), width: px(BOX_WIDTH), height: px(box.height) };
-  const labels = box.isMatrix ? cellLabels(box.jobs) : new Map([[box.jobs[0], box.name]]);
-  return html`<li class="box" style=${place}>
+  const position = { left: px(box.x), top: px(box.y), width: px(BOX_WIDTH), height: px(box.height) };
+  const labels = box.isMatrix ? buildMatrixLabels(box.jobs) : new Map([[box.jobs[0], box.name]]);
+  return html`<li class="box" style=${position}>
     ${box.isMatrix ? html`<h3 title=${box.name}>${box.name}</h3>` : null}
     ${box.rows.map((job) => html`<${Row} key=${job.id} run=${run} job=${job} label=${labels.get(job)} />`)}
-    ${box.folds
-      ? html`<button type="button" class="quiet" aria-expanded=${!box.more} onClick=${onToggle}>
-          ${box.more ? `${box.more} more: ${inWords(box)}` : "Show fewer"}
+    ${box.isCollapsible
+      ? html`<button type="button" class="quiet" aria-expanded=${!box.hiddenCount} onClick=${onToggle}>
+          ${box.hiddenCount ? `${box.hiddenCount} more: ${formatHiddenJobs(box)}` : "Show fewer"}
         </button>`
       : null}
   </li>`;
 }
 
 function Row({ run, job, label }) {
-  const took = job.started_at && job.ended_at ? duration((Date.parse(job.ended_at) - Date.parse(job.started_at)) / 1000) : "";
-  return html`<a href=${jobPath(run, job.id)} title=${job.id}>
-    <${Shape} kind=${job.status} /><span class="unseen">${job.status}: </span>
-    <span class="job-name">${label}</span>${took ? html`<span class="duration">${took}</span>` : null}
+  const elapsed = job.started_at && job.ended_at ? formatDuration((Date.parse(job.ended_at) - Date.parse(job.started_at)) / 1000) : "";
+  return html`<a href=${buildJobPath(run, job.id)} title=${job.id}>
+    <${StatusIcon} kind=${job.status} /><span class="unseen">${job.status}: </span>
+    <span class="job-name">${label}</span>${elapsed ? html`<span class="duration">${elapsed}</span>` : null}
   </a>`;
 }
 
-/** "230 queued, 5 success" of the jobs that are not shown. */
-function inWords({ jobs, rows }) {
-  const shown = new Set(rows);
-  return counted(jobs.filter((job) => !shown.has(job))).map(([status, number]) => `${number} ${status}`).join(", ");
+/** Summarize a box's hidden jobs, such as "230 queued, 5 success". */
+function formatHiddenJobs({ jobs, rows }) {
+  const visible = new Set(rows);
+  return countByStatus(jobs.filter((job) => !visible.has(job))).map(([status, number]) => `${number} ${status}`).join(", ");
 }
 
 const px = (length) => `${Math.round(length)}px`;

@@ -1,37 +1,37 @@
-// The jobs of a run as a table: those that a person looks for first are on top.
+// A run's jobs as a table, most urgent first.
 
-import { Duration, Head, Machine, ShowMore, Status, html, jobPath, useCalm, useMemo, useState } from "../parts.js";
-import { shortNames } from "./jobnames.js";
-import { byUrgency } from "./layers.js";
+import { Duration, TableHead, Machine, ShowMore, Status, html, buildJobPath, useStableRows, useMemo, useState } from "../components.js";
+import { buildShortNames } from "./jobnames.js";
+import { sortByUrgency } from "./layout.js";
 
-const ROWS_SHOWN = 100;
+const VISIBLE_ROWS_MAX = 100;
 
-/** `nameOf` names a machine. */
-export function JobTable({ run, nameOf }) {
-  const [isWhole, setIsWhole] = useState(false);
-  const sorted = useMemo(() => byUrgency(run.jobs), [run.jobs]);
-  const [jobs, onMouseMove] = useCalm(sorted, "id");
-  const labels = useMemo(() => shortNames(run.jobs), [run.jobs]);
-  const shown = isWhole ? jobs : jobs.slice(0, ROWS_SHOWN);
+/** `getPeerName` maps a peer ID to a display name. */
+export function JobTable({ run, getPeerName }) {
+  const [showAll, setShowAll] = useState(false);
+  const sorted = useMemo(() => sortByUrgency(run.jobs), [run.jobs]);
+  const [jobs, onMouseMove] = useStableRows(sorted, "id");
+  const labels = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
+  const visible = showAll ? jobs : jobs.slice(0, VISIBLE_ROWS_MAX);
   return html`<table onMouseMove=${onMouseMove}>
-      <${Head} names=${["Status", "Job", "Machine", "Took"]} />
-      <tbody>${shown.map((job) => html`<${Row} key=${job.id} run=${run.run} job=${job} label=${labels.get(job.id)} nameOf=${nameOf} />`)}</tbody>
+      <${TableHead} names=${["Status", "Job", "Machine", "Duration"]} />
+      <tbody>${visible.map((job) => html`<${Row} key=${job.id} run=${run.run} job=${job} label=${labels.get(job.id)} getPeerName=${getPeerName} />`)}</tbody>
     </table>
-    <${ShowMore} left=${jobs.length - shown.length} onPress=${() => setIsWhole(true)} />`;
+    <${ShowMore} remaining=${jobs.length - visible.length} onPress=${() => setShowAll(true)} />`;
 }
 
-function Row({ run, job, label, nameOf }) {
-  const note = noteOf(job);
+function Row({ run, job, label, getPeerName }) {
+  const note = getJobNote(job);
   return html`<tr>
     <td><${Status} status=${job.status} /></td>
-    <td class="wide"><a href=${jobPath(run, job.id)} title=${job.id}>${label}</a>${note ? html`<p class="quiet-text">${note}</p>` : null}</td>
-    <td class="when">${job.peer ? html`<${Machine} peer=${job.peer} name=${nameOf(job.peer)} />` : null}</td>
+    <td class="wide"><a href=${buildJobPath(run, job.id)} title=${job.id}>${label}</a>${note ? html`<p class="quiet-text">${note}</p>` : null}</td>
+    <td class="when">${job.peer ? html`<${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />` : null}</td>
     <td class="when">${job.started_at ? html`<${Duration} from=${job.started_at} to=${job.ended_at} />` : null}</td>
   </tr>`;
 }
 
-function noteOf(job) {
-  if (job.kept_from) return "kept from the run that this one repeats";
+function getJobNote(job) {
+  if (job.kept_from) return "reused from the original run";
   if (job.status === "running") return job.step;
   return job.status === "success" ? job.approval : job.reason || job.approval;
 }

@@ -1,79 +1,79 @@
-// Shows the markdown that a job wrote. It may hold HTML, of which only elements named here come through, without any
-// attributes but these: nothing of it can run, style the page, or fetch anything.
+// Renders Markdown written by a job. Embedded HTML is filtered through an allowlist of elements and attributes, so it
+// cannot run scripts, style the page or load resources.
 
-import { html, useEffect, useMemo, useState } from "../parts.js";
+import { html, useEffect, useMemo, useState } from "../components.js";
 
-const PLAIN = new Set(
+const ALLOWED_ELEMENTS = new Set(
   `p br hr ul ol li dl dt dd blockquote pre code kbd samp var b strong i em u s del ins sub sup small mark q
   table thead tbody tfoot tr th td caption details summary div span`.split(/\s+/),
 );
-const DROPPED = new Set(["script", "style", "template", "noscript", "iframe", "object", "svg", "math", "title", "textarea", "select"]);
-const FIRST_HEADING = 3; // under those of the page
+const DROPPED_ELEMENTS = new Set(["script", "style", "template", "noscript", "iframe", "object", "svg", "math", "title", "textarea", "select"]);
+const FIRST_HEADING = 3; // below the page's own headings
 const DEPTH_MAX = 100;
 const CHARS_MAX = 200_000;
 const TAG = /<([a-z][a-z0-9]*)\b((?:"[^"]*"|'[^']*'|[^"'<>])*)>/gi;
 const ATTRIBUTE = /\s(?:href|src|alt|align|colspan|rowspan|open|type|checked)(?:\s*=\s*(?:"[^"]*"|'[^']*'|[^\s"']+))?(?=\s|$)/gi;
 
-/** `source` is markdown as GitHub reads it. */
+/** `source` is GitHub Flavored Markdown. */
 export function Markdown({ source }) {
   const [marked, setMarked] = useState(null);
   useEffect(() => {
     import("../vendor/marked.js").then((module) => setMarked(() => module.marked));
   }, []);
-  const shownText = useMemo(() => marked && childrenOf(parsed(marked.parse(source.slice(0, CHARS_MAX))), 0), [marked, source]);
+  const content = useMemo(() => marked && renderChildren(parseHtml(marked.parse(source.slice(0, CHARS_MAX))), 0), [marked, source]);
   return html`<div class="markdown">
-    ${shownText}
-    ${source.length > CHARS_MAX ? html`<p class="quiet-text">The rest is too long for a page.</p>` : null}
+    ${content}
+    ${source.length > CHARS_MAX ? html`<p class="quiet-text">Truncated: the summary is too long to display.</p>` : null}
   </div>`;
 }
 
-/** The HTML in a document that neither runs scripts nor loads pictures. */
-function parsed(text) {
-  // Browsers complain of handlers and styles even there, so these go before.
-  const quiet = text.replace(TAG, (_, name, attributes) => `<${name}${(attributes.match(ATTRIBUTE) ?? []).join("")}>`);
-  const { body } = new DOMParser().parseFromString(quiet, "text/html");
-  setHeadings(body);
+/** Parse HTML into an inert document that neither runs scripts nor loads images. */
+function parseHtml(text) {
+  // Strip event handlers and styles first, because browsers report CSP violations even in an inert document.
+  const stripped = text.replace(TAG, (_, name, attributes) => `<${name}${(attributes.match(ATTRIBUTE) ?? []).join("")}>`);
+  const { body } = new DOMParser().parseFromString(stripped, "text/html");
+  normalizeHeadings(body);
   return body;
 }
 
-/** Headings go down by one level at a time, which those who jump from one to the next rely on. */
-function setHeadings(body) {
-  let before = FIRST_HEADING - 1;
+/** Renumber headings so that no level is skipped, which screen reader navigation relies on. */
+function normalizeHeadings(body) {
+  let level = FIRST_HEADING - 1;
   for (const heading of body.querySelectorAll("h1, h2, h3, h4, h5, h6")) {
-    const wanted = Number(heading.localName[1]) + FIRST_HEADING - 1;
-    before = Math.min(wanted, before + 1, 6);
-    heading.level = before;
+    const requested = Number(heading.localName[1]) + FIRST_HEADING - 1;
+    level = Math.min(requested, level + 1, 6);
+    heading.level = level;
   }
 }
 
-function childrenOf(node, depth) {
-  return depth > DEPTH_MAX ? node.textContent : [...node.childNodes].map((child) => shown(child, depth + 1));
+function renderChildren(node, depth) {
+  return depth > DEPTH_MAX ? node.textContent : [...node.childNodes].map((child) => renderNode(child, depth + 1));
 }
 
-function shown(node, depth) {
+function renderNode(node, depth) {
   if (node.nodeType === Node.TEXT_NODE) return node.data;
   if (node.nodeType !== Node.ELEMENT_NODE) return null;
   const name = node.localName;
-  if (DROPPED.has(name)) return null;
-  if (name === "a") return link(node.getAttribute("href"), childrenOf(node, depth));
-  if (name === "img") return link(node.getAttribute("src"), `picture: ${node.getAttribute("alt") || "without a name"}`);
+  if (DROPPED_ELEMENTS.has(name)) return null;
+  if (name === "a") return renderLink(node.getAttribute("href"), renderChildren(node, depth));
+  if (name === "img") return renderLink(node.getAttribute("src"), `image: ${node.getAttribute("alt") || "untitled"}`);
   if (name === "input" && node.type === "checkbox") return node.checked ? "☑ " : "☐ ";
-  if (node.level) return html`<${`h${node.level}`} class=${name}>${childrenOf(node, depth)}<//>`;
-  if (!PLAIN.has(name)) return childrenOf(node, depth);
-  return html`<${name} ...${attributesOf(node, name)}>${childrenOf(node, depth)}<//>`;
+  if (node.level) return html`<${`h${node.level}`} class=${name}>${renderChildren(node, depth)}<//>`;
+  if (!ALLOWED_ELEMENTS.has(name)) return renderChildren(node, depth);
+  return html`<${name} ...${filterAttributes(node, name)}>${renderChildren(node, depth)}<//>`;
 }
 
-function attributesOf(node, name) {
+function filterAttributes(node, name) {
   if (name === "details") return { open: node.hasAttribute("open") };
   if (name !== "td" && name !== "th") return {};
   const align = /right|center/.exec(`${node.getAttribute("align")} ${node.getAttribute("style")}`)?.[0] ?? null;
-  return { class: align, colspan: span(node, "colspan"), rowspan: span(node, "rowspan") };
+  return { class: align, colspan: parseSpan(node, "colspan"), rowspan: parseSpan(node, "rowspan") };
 }
 
-const span = (node, name) => Number(node.getAttribute(name)) || null;
+const parseSpan = (node, name) => Number(node.getAttribute(name)) || null;
 
-/** A link out of the page; an address that is none of the web stays text. */
-function link(address, children) {
-  const isOfWeb = /^(https?:|mailto:)/i.test(address ?? "");
-  return isOfWeb ? html`<a href=${address} target="_blank" rel="noreferrer nofollow">${children}</a>` : children;
+/** Render an external link. URLs other than http(s) and mailto are rendered as plain text. */
+function renderLink(url, children) {
+  const isAllowed = /^(https?:|mailto:)/i.test(url ?? "");
+  return isAllowed ? html`<a href=${url} target="_blank" rel="noreferrer nofollow">${children}</a>` : children;
 }

@@ -1,30 +1,30 @@
-// The records of the steps of a run's jobs.
+// Fetches the step records of a run's jobs.
 
 import { get } from "../api.js";
-import { useEffect, useRef, useState } from "../parts.js";
+import { useEffect, useRef, useState } from "../components.js";
 
-const SMALL_RUN = 50; // jobs: the steps of larger runs are asked for less often
-const NONE_YET = { steps: new Map(), areKnown: false };
+const SMALL_RUN_JOBS_MAX = 50; // above this many finished jobs, steps are refetched less often
+const INITIAL_STATE = { steps: new Map(), isLoaded: false };
 
 /**
- * `{steps, areKnown}`: the steps of the jobs that have ended, by the job's id. They are asked for again when more jobs
- * have; those of `jobId` are wanted at once.
+ * Return `{steps, isLoaded}`, where `steps` holds the records of finished jobs by job ID. They are refetched as more
+ * jobs finish, and immediately when `jobId` does.
  */
 export function useSteps(path, run, jobId) {
-  const [answer, setAnswer] = useState(NONE_YET);
-  const ended = run?.jobs.filter((job) => job.ended_at) ?? [];
-  const shown = ended.find((job) => job.id === jobId);
-  const news = [ended.filter((job) => job.status === "failure").length, run?.ended_at, shown?.ended_at, shown?.attempt];
-  if (ended.length <= SMALL_RUN) news.push(ended.length);
-  const latest = useRef(0);
+  const [state, setState] = useState(INITIAL_STATE);
+  const finished = run?.jobs.filter((job) => job.ended_at) ?? [];
+  const currentJob = finished.find((job) => job.id === jobId);
+  const refetchKeys = [finished.filter((job) => job.status === "failure").length, run?.ended_at, currentJob?.ended_at, currentJob?.attempt];
+  if (finished.length <= SMALL_RUN_JOBS_MAX) refetchKeys.push(finished.length);
+  const latestRequestId = useRef(0);
   useEffect(() => {
     if (!run) return;
-    const asked = ++latest.current;
-    const told = ended.length ? get(`${path}/steps`) : Promise.resolve({ jobs: [] });
-    told.then(
-      ({ jobs }) => asked === latest.current && setAnswer({ steps: new Map(jobs.map((job) => [job.id, job.steps])), areKnown: true }),
-      () => setAnswer((before) => ({ ...before, areKnown: true })), // the page does without; the run tells if the daemon is away
+    const requestId = ++latestRequestId.current;
+    const request = finished.length ? get(`${path}/steps`) : Promise.resolve({ jobs: [] });
+    request.then(
+      ({ jobs }) => requestId === latestRequestId.current && setState({ steps: new Map(jobs.map((job) => [job.id, job.steps])), isLoaded: true }),
+      () => setState((previous) => ({ ...previous, isLoaded: true })), // the page works without steps, and the run's own request reports an unreachable daemon
     );
-  }, [path, !run, news.join()]);
-  return answer;
+  }, [path, !run, refetchKeys.join()]);
+  return state;
 }

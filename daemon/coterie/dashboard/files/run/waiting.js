@@ -1,40 +1,42 @@
-// Why jobs of a run have not begun, and the approvals that they wait for.
+// Explains why a run's jobs have not started, and shows pending approvals.
 
-import { Shape, count, html, jobPath, useMemo } from "../parts.js";
-import { Approval } from "../steering.js";
-import { shortNames } from "./jobnames.js";
+import { StatusIcon, formatCount, html, buildJobPath, useMemo } from "../components.js";
+import { Approval } from "../actions.js";
+import { buildShortNames } from "./jobnames.js";
 
-const REASONS_SHOWN = 5;
+const VISIBLE_REASONS_MAX = 5;
 
-/** The jobs of a run that wait for more than the jobs that they need. */
-export const waitingIn = (run) =>
+/** Return the jobs that are waiting for something other than their dependencies. */
+export const getBlockedJobs = (run) =>
   run.jobs.filter((job) => job.approvers.length || job.refused_by.length || (job.status === "queued" && job.reason));
 
-/** `me` is the machine that serves the page; `explained` is what coterie.explain/1 has of the one job that is shown. */
-export function Waiting({ run, jobs, explained = null, nameOf, me }) {
-  const names = useMemo(() => shortNames(run.jobs), [run.jobs]);
+/**
+ * `localPeer` is the machine that serves the dashboard. On a job page, `explanation` is its coterie.explain/1 entry.
+ */
+export function Waiting({ run, jobs, explanation = null, getPeerName, localPeer }) {
+  const names = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
   if (!jobs.length) return null;
-  const whatFor = (job) => (job.approvers.includes(me) ? job.id : JSON.stringify([job.refused_by, job.reason, job.needs]));
-  const reasons = [...Map.groupBy(jobs, whatFor)];
+  const getGroupKey = (job) => (job.approvers.includes(localPeer) ? job.id : JSON.stringify([job.refused_by, job.reason, job.needs]));
+  const reasons = [...Map.groupBy(jobs, getGroupKey)];
   return html`<section aria-labelledby="waiting">
-    <h2 id="waiting">${jobs.some((job) => !job.approvers.length) ? "Why it waits" : "It waits for an approval"}</h2>
-    ${reasons.slice(0, REASONS_SHOWN).map(([key, alike]) => html`<${Reason} key=${key} run=${run.run} jobs=${alike}
-      name=${names.get(alike[0].id)} explained=${explained} nameOf=${nameOf} mayApprove=${alike[0].approvers.includes(me)} />`)}
-    ${reasons.length > REASONS_SHOWN ? html`<p class="quiet-text">Other jobs wait for other reasons: see the list of jobs.</p>` : null}
+    <h2 id="waiting">${jobs.some((job) => !job.approvers.length) ? "Waiting to start" : "Waiting for approval"}</h2>
+    ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} jobs=${group}
+      name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)} />`)}
+    ${reasons.length > VISIBLE_REASONS_MAX ? html`<p class="quiet-text">More jobs are waiting for other reasons; see the job list.</p>` : null}
   </section>`;
 }
 
-function Reason({ run, jobs, name, explained, nameOf, mayApprove }) {
+function Reason({ run, jobs, name, explanation, getPeerName, canApprove }) {
   const [job] = jobs;
-  const obstacles = explained?.machines ?? job.refused_by;
-  const reason = mayApprove ? "" : (job.refused_by.length ? "" : explained?.why) || job.reason; // the list tells who refuses
+  const blockers = explanation?.machines ?? job.refused_by;
+  const reason = canApprove ? "" : (job.refused_by.length ? "" : explanation?.why) || job.reason; // the list below shows which machines rejected the job
   return html`<article class="reason">
-    <h3><${Shape} kind=${job.approvers.length ? "asks" : "waiting"} /><a href=${jobPath(run, job.id)} title=${job.id}>${name}</a>
-      ${jobs.length > 1 ? html` <span class="quiet-text">and ${count(jobs.length - 1, "more job")}</span>` : null}</h3>
+    <h3><${StatusIcon} kind=${job.approvers.length ? "asks" : "waiting"} /><a href=${buildJobPath(run, job.id)} title=${job.id}>${name}</a>
+      ${jobs.length > 1 ? html` <span class="quiet-text">and ${formatCount(jobs.length - 1, "more job")}</span>` : null}</h3>
     ${reason ? html`<p>${reason}</p>` : null}
-    <ul class="candidates">${obstacles.map(({ why, peers, count: all }) => html`<li key=${why}>
-      <${Shape} kind=${why ? "failure" : "success"} /><b>${peers.map(nameOf).join(", ")}</b>
-      ${all > peers.length ? `and ${(all - peers.length).toLocaleString("en")} more ` : ""}${why || "could run it"}</li>`)}</ul>
-    ${mayApprove ? html`<${Approval} run=${run} job=${job.id} />` : null}
+    <ul class="candidates">${blockers.map(({ why, peers, count: total }) => html`<li key=${why}>
+      <${StatusIcon} kind=${why ? "failure" : "success"} /><b>${peers.map(getPeerName).join(", ")}</b>
+      ${total > peers.length ? `and ${(total - peers.length).toLocaleString("en")} more ` : ""}${why || "can run this job"}</li>`)}</ul>
+    ${canApprove ? html`<${Approval} run=${run} job=${job.id} />` : null}
   </article>`;
 }

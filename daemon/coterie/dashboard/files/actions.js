@@ -1,0 +1,31 @@
+// Run actions shared by several pages: cancel, rerun and approve.
+
+import { post } from "./api.js";
+import { navigate } from "./router.js";
+import { Button, html, getJobName, buildJobPath, useState } from "./components.js";
+
+const buildApiPath = (run) => `/v1/workflows/${encodeURIComponent(run)}`;
+
+/** Cancel a run's running and pending jobs. */
+export const cancel = (run) => post(`${buildApiPath(run)}/cancel`);
+
+/** Rerun a run and navigate to the result. `scope` is `{failed: true}` for unsuccessful jobs or `{job}` for one job. */
+export async function rerun(run, scope = {}) {
+  const newRun = await post(`${buildApiPath(run)}/rerun`, scope);
+  navigate(buildJobPath(newRun.run, scope.job));
+}
+
+/** Rerun the jobs that did not succeed. */
+export const rerunFailed = (run) => rerun(run, { failed: true });
+
+/** Controls to approve or reject a job that is waiting for approval from this machine. */
+export function Approval({ run, job }) {
+  const [comment, setComment] = useState("");
+  const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
+  return html`<div class="decision">
+    <input type="text" aria-label="Comment on ${getJobName(job)}" placeholder="Comment" value=${comment}
+      onInput=${(event) => setComment(event.target.value)} />
+    <${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>
+    <${Button} confirmText="Reject ${getJobName(job)}? The job will fail." onPress=${() => submitDecision(true)}>Reject<//>
+  </div>`;
+}
