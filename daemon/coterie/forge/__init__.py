@@ -1,4 +1,6 @@
-"""Speaks with GitHub, Gitea and Forgejo: finds repositories and their workflows, and asks their APIs with manners.
+"""Integration with forges (GitHub, Gitea and Forgejo): rate-limited API clients and discovery of repositories and
+workflows.
 
-It knows neither the peer nor the settings. What is found here is somebody else's text: nothing in this room runs it.
+The modules at the top level of this package depend on neither the peer nor the settings. They treat repository content
+as untrusted input and never execute it.
 """

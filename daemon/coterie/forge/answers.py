@@ -1,4 +1,4 @@
-"""Answers of an API, and what its refusals mean for the person who has to do something about them."""
+"""Forge API responses, and the conversion of error responses into actionable errors."""
 
 import json
 import re
@@ -13,38 +13,40 @@ from coterie_protocols.errors import UserError
 MESSAGE_CHARS_MAX: Final = 500
 _EXIT_CODES: Final = {401: 4, 403: 4, 404: 5, 410: 5, 0: 75, 429: 75, 500: 75, 502: 75, 503: 75, 504: 75}
 _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
-_NO_TOKEN: Final = "sign in by `gh auth login`, or set GH_TOKEN; docs/github.md names the variables for other hosts"
+_NO_TOKEN: Final = "sign in with `gh auth login` or set GH_TOKEN; see docs/github.md for the variables for other hosts"
 _LINK: Final = re.compile(r'<([^<>]+)>((?:\s*;\s*[^;,"=]+(?:="[^"]*"|=[^;,"]*)?)*)')
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer. The names of headers are in lower case."""
+    """An HTTP response from a forge API. Header names are in lower case."""
 
     status: int
     url: str
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
     body: bytes = b""
     is_unchanged: bool = False
-    """The server said 304: this is the answer of before, and cost nothing of the limit."""
+    """True if the server returned 304: this is the cached response, and the request did not count against the rate
+    limit.
+    """
 
     def json(self) -> Any:
-        """The document in the body, None without one. Raises ApiError where it is none."""
+        """Parse the body as JSON, or return None if it is empty. Raise ApiError if it is invalid."""
         try:
             return json.loads(self.body) if self.body.strip() else None
         except ValueError:
             raise self.odd() from None
 
     def document(self) -> dict[str, Any]:
-        """The object in the body. Raises ApiError where there is something else."""
-        told = self.json()
-        if not isinstance(told, dict):
+        """Parse the body as a JSON object. Raise ApiError if it is anything else."""
+        document = self.json()
+        if not isinstance(document, dict):
             raise self.odd()
-        return told
+        return document
 
     @contextmanager
     def read(self) -> Generator[Any]:
-        """The document, for the block that reads it. Raises ApiError where that finds another form than it expects."""
+        """Yield the parsed body, and convert lookup and type errors in the `with` block to ApiError."""
         document = self.json()
         try:
             yield document
@@ -52,11 +54,11 @@ class Answer:
             raise self.odd() from None
 
     def odd(self) -> "ApiError":
-        """The error for an answer that has not the form which the API promises."""
-        return ApiError(f"{self.url} answers as no such API does", "is this the address of the API?", self)
+        """Return the error for a response that does not have the documented format."""
+        return ApiError(f"unexpected response format from {self.url}", "check that this is the URL of the API", self)
 
     def link(self, relation: str) -> str:
-        """The URL of the `next`, `last` ... page; empty without one."""
+        """Return the URL for a `Link` relation such as `next` or `last`, or an empty string if there is none."""
         for url, parameters in _LINK.findall(self.headers.get("link", "")):
             if re.search(rf'rel="?(?:[^"]*\s)?{relation}\b', parameters):
                 return str(urljoin(self.url, url))
@@ -65,7 +67,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class GraphQLAnswer:
-    """The result of a query, and what went wrong with parts of it: either may stand beside the other."""
+    """The result of a GraphQL query. A partial result has both data and errors."""
 
     data: Mapping[str, Any]
     errors: tuple[Mapping[str, Any], ...]
@@ -73,7 +75,7 @@ class GraphQLAnswer:
 
 
 class ApiError(UserError):
-    """The API refused a request; `answer` is what it said, None where it could not be reached."""
+    """A failed API request. `response` is None if the server could not be reached."""
 
     code = "github"
 
@@ -86,60 +88,65 @@ class ApiError(UserError):
 
 
 def is_for_others(error: UserError) -> bool:
-    """Is the token not valid, or lacks a right, or may not see what is asked for? That of another member may do."""
+    """Return whether the token is invalid, lacks a permission or cannot see the resource.
+
+    Another member's token may still work in these cases.
+    """
     return isinstance(error, ApiError) and error.status in (401, 403, 404)
 
 
 class Unreachable(ApiError):
-    """No answer came."""
+    """No response was received."""
 
     def __init__(self, url: str, error: Exception) -> None:
-        said = str(error) or type(error).__name__
+        reason = str(error) or type(error).__name__
         super().__init__(
-            f"{url} cannot be reached: {said}",
-            "check the network, and the address: it begins with http:// where there is no TLS",
+            f"cannot reach {url}: {reason}",
+            "check the network and the URL; use http:// if the server does not support TLS",
         )
 
 
 class Limited(ApiError):
-    """The API wants no more requests before `wait_s` seconds have passed."""
+    """The rate limit was exceeded. No request may be sent for `wait_s` seconds."""
 
-    def __init__(self, message: str, wait_s: float, answer: Answer | None = None) -> None:
-        super().__init__(message, "the limit counts for all programs that use the same token", answer)
+    def __init__(self, message: str, wait_s: float, response: Answer | None = None) -> None:
+        super().__init__(message, "the rate limit is shared by all programs that use the same token", response)
         self.wait_s = wait_s
         self.exit_code, self.code = 75, "try-later"
 
 
 class OwnerRefused(ApiError):
-    """The host answers, but not about this owner."""
+    """The host is reachable, but rejects requests about this owner."""
 
 
 class NoSuchOwner(OwnerRefused):
-    """Nobody has that name, or the token may not see them."""
+    """The owner does not exist or is not visible to the token."""
 
     def __init__(self, host: str, name: str) -> None:
-        super().__init__(f"{host} has no user or organisation {name}", "check the name", Answer(404, host))
+        super().__init__(f"user or organization {name} not found on {host}", "check the name", Answer(404, host))
 
 
-def refusal(method: str, answer: Answer, token_source: str) -> ApiError:
-    """The error that an answer of 400 or more stands for."""
-    said = message_of(answer)
-    told = f"{method} {answer.url.partition('?')[0]}: {answer.status}{f' {said}' if said else ''}"
-    return ApiError(told, _hint(answer, token_source), answer)
+def refusal(method: str, response: Answer, token_source: str) -> ApiError:
+    """Return the error for a response with status 400 or above."""
+    server_message = message_of(response)
+    message = (
+        f"{method} {response.url.partition('?')[0]}: {response.status}{f' {server_message}' if server_message else ''}"
+    )
+    return ApiError(message, _hint(response, token_source), response)
 
 
-def message_of(answer: Answer) -> str:
-    """Quotes the server in its own words, with the errors that it lists; empty without any."""
+def message_of(response: Answer) -> str:
+    """Return the server's error message and the errors that it lists, or an empty string if there are none."""
     try:
-        document = json.loads(answer.body)
+        document = json.loads(response.body)
     except ValueError:
         return ""
     if not isinstance(document, dict):
         return ""
-    listed = document.get("errors")
-    errors = [_text_of(error) for error in listed] if isinstance(listed, list) else []
-    said = ": ".join(filter(None, [str(document.get("message") or ""), ", ".join(filter(None, errors))]))
-    return said[:MESSAGE_CHARS_MAX]
+    raw_errors = document.get("errors")
+    errors = [_text_of(error) for error in raw_errors] if isinstance(raw_errors, list) else []
+    message = ": ".join(filter(None, [str(document.get("message") or ""), ", ".join(filter(None, errors))]))
+    return message[:MESSAGE_CHARS_MAX]
 
 
 def _text_of(error: object) -> str:
@@ -148,14 +155,18 @@ def _text_of(error: object) -> str:
     return str(error.get("message") or " ".join(str(error[key]) for key in ("field", "code") if error.get(key)))
 
 
-def _hint(answer: Answer, token_source: str) -> str:
-    if approve := re.search(r"required;\s*url=(\S+)", answer.headers.get("x-github-sso", "")):
-        return f"the organisation wants single sign-on: approve the token at {approve[1]}"
-    if answer.status == 401:
-        return f"the token from {token_source} is not valid any more: renew it" if token_source else _NO_TOKEN
-    needed = answer.headers.get("x-accepted-github-permissions") or answer.headers.get("x-accepted-oauth-scopes")
-    if answer.status == 403 and token_source:
-        return f"the token from {token_source} lacks a right{f': {needed}' if needed else ''}"
-    if answer.status in (403, 404):
-        return "check the name; the token may not see it" if token_source else "without a token only public things show"
+def _hint(response: Answer, token_source: str) -> str:
+    if sso_match := re.search(r"required;\s*url=(\S+)", response.headers.get("x-github-sso", "")):
+        return f"the organization requires single sign-on: authorize the token at {sso_match[1]}"
+    if response.status == 401:
+        return f"the token from {token_source} is no longer valid: renew it" if token_source else _NO_TOKEN
+    required = response.headers.get("x-accepted-github-permissions") or response.headers.get("x-accepted-oauth-scopes")
+    if response.status == 403 and token_source:
+        return f"the token from {token_source} lacks a permission{f': {required}' if required else ''}"
+    if response.status in (403, 404):
+        return (
+            "check the name and the token's access"
+            if token_source
+            else "only public resources are visible without a token"
+        )
     return ""

@@ -1,4 +1,4 @@
-"""The API of GitHub, Gitea or Forgejo: what is refused becomes `ApiError`, whose `status` tells why.
+"""Client for the GitHub, Gitea and Forgejo APIs. Failed requests raise `ApiError` with the HTTP `status`.
 
 async with http_client() as http:
     api = GitHubApi(host, await find_token(host, os.environ), http)
@@ -26,39 +26,39 @@ T = TypeVar("T")
 
 JSON: Final = "application/vnd.github+json"
 RAW: Final = "application/vnd.github.raw+json"
-"""The value of `accept` that asks for the bytes of a file in place of a document about it."""
+"""The `accept` value that requests a file's raw content instead of its JSON description."""
 PAGE_ITEMS: Final = {"github": 100, "gitea": 50, "forgejo": 50}
-"""The items on a page that servers allow at most, unless the owner of a Gitea changed it."""
+"""The maximum page size of each forge. A Gitea administrator can configure a different one."""
 REQUEST_S_MAX: Final = 30.0
-"""The time for connecting, and for each wait while an answer comes. GitHub gives up after 10 s."""
+"""The timeout for connecting and for each read. GitHub aborts requests after 10 s."""
 
-_PROXIES: Final = "set HTTPS_PROXY to one that speaks HTTP, such as http://proxy.example.org:3128, and unset ALL_PROXY"
+_PROXIES: Final = "set HTTPS_PROXY to an HTTP proxy, such as http://proxy.example.org:3128, and unset ALL_PROXY"
 
 
 @asynccontextmanager
 async def http_client() -> AsyncGenerator[httpx.AsyncClient]:
-    """The connections for a `GitHubApi`, through the proxy of `HTTPS_PROXY`. Raises UserError for an odd one."""
+    """Open an HTTP client for `GitHubApi` that honors `HTTPS_PROXY`. Raise UserError if the proxy is unsupported."""
     try:
         client = httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_trusted())
     except (ImportError, ValueError, httpx.InvalidURL):
-        raise UserError("the proxy of this environment cannot be used", _PROXIES) from None
+        raise UserError("the proxy configured in the environment is invalid or unsupported", _PROXIES) from None
     async with client as http:
         yield http
 
 
 @cache
 def _trusted() -> ssl.SSLContext:
-    """The authorities whose certificates are good, read once: that takes a tenth of a second."""
-    trusted = httpx.create_ssl_context()
-    trusted.load_default_certs()  # this machine may know the authority of a company's own server
-    return trusted
+    """Load the trusted certificate authorities. The result is cached because loading takes about 0.1 s."""
+    context = httpx.create_ssl_context()
+    context.load_default_certs()  # the system store may contain a company's private CA
+    return context
 
 
 class GitHubApi:
-    """One API with one token. Tasks may share it: their requests go one after the other, as GitHub wants them.
+    """A client for one forge API and one token. Tasks may share it: requests are serialized, as GitHub requires.
 
-    `limits` are shared where several use the same token. A wait for a limit to end takes `patience_s` at most, else it
-    is `Limited`, with the seconds to wait.
+    Clients that use the same token should share `limits`. A request waits at most `max_wait_s` for a rate limit to
+    reset. If it would have to wait longer, it raises `RateLimited` with the remaining time.
     """
 
     def __init__(
@@ -79,29 +79,34 @@ class GitHubApi:
 
     @property
     def requests(self) -> int:
-        """The number of requests that were sent."""
+        """The number of requests sent so far."""
         return self._exchange.sent
 
     async def get(self, path: str, params: Mapping[str, str | int] | None = None, *, accept: str = JSON) -> Answer:
-        """Reads `/repos/acme/app`, or a URL of this API. Raises ApiError, for 404 too."""
-        remembered = self._exchange.remembered
-        asked = self._url(path)
-        url = remembered.place_of(str(httpx.URL(asked).copy_merge_params(params)) if params else asked)
+        """Send a GET request for a path such as `/repos/acme/app`, or for a full URL of this API.
+
+        Raise ApiError on failure, including 404.
+        """
+        etag_cache = self._exchange.remembered
+        base_url = self._url(path)
+        url = etag_cache.place_of(str(httpx.URL(base_url).copy_merge_params(params)) if params else base_url)
         key = (url, accept, self.token.digest if self.token else "")
-        answer = await self._exchange.ask(Request("GET", url, accept, conditions=remembered.conditions(key)))
-        if answer.status == 304 and (known := remembered.answer(key)):
-            return Answer(known.status, known.url, {**known.headers, **answer.headers}, known.body, is_unchanged=True)
-        remembered.keep(key, answer)
-        return answer
+        response = await self._exchange.ask(Request("GET", url, accept, conditions=etag_cache.conditions(key)))
+        if response.status == 304 and (cached := etag_cache.answer(key)):
+            return Answer(
+                cached.status, cached.url, {**cached.headers, **response.headers}, cached.body, is_unchanged=True
+            )
+        etag_cache.keep(key, response)
+        return response
 
     async def pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[Answer]:
-        """All pages of a list, as long as the server names a next one."""
+        """Yield every page of a paginated list by following the `next` links."""
         size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
-        answer = await self.get(path, {**size, **(params or {})})
-        yield answer
-        while following := answer.link("next"):
-            answer = await self.get(following)
-            yield answer
+        response = await self.get(path, {**size, **(params or {})})
+        yield response
+        while next_url := response.link("next"):
+            response = await self.get(next_url)
+            yield response
 
     async def listed(
         self,
@@ -110,33 +115,38 @@ class GitHubApi:
         key: str = "",
         params: Mapping[str, str | int] | None = None,
     ) -> list[T]:
-        """Reads all items of a list by `read`; `key` names the list where the answer has more. Raises ApiError."""
-        found: list[T] = []
+        """Return all items of a paginated list, each converted with `read`.
+
+        `key` selects the list if the response is an object. Raise ApiError on failure.
+        """
+        items: list[T] = []
         async with aclosing(self.pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
-                    found += map(read, (document[key] if key else document) or ())
-        return found
+                    items += map(read, (document[key] if key else document) or ())
+        return items
 
     async def send(self, method: str, path: str, body: object = None) -> Answer:
-        """Changes something by POST, PUT, PATCH or DELETE. It is not sent again if it may have been done."""
+        """Send a POST, PUT, PATCH or DELETE request. It is not retried if the server may have processed it."""
         return await self._exchange.ask(Request(method, self._url(path), JSON, body, reads=False))
 
     async def graphql(self, query: str, variables: Mapping[str, object] | None = None) -> GraphQLAnswer:
-        """Reads by GraphQL. Raises ApiError where there is no data; its status 502 or 504 means: ask for less."""
+        """Run a GraphQL query. Raise ApiError if no data is returned; status 502 or 504 means the query is too
+        large.
+        """
         if not self.host.graphql:
-            raise ApiError(f"{self.host.name} has no GraphQL")
+            raise ApiError(f"{self.host.name} does not have a GraphQL API")
         request = Request("POST", self.host.graphql, JSON, {"query": query, "variables": dict(variables or {})})
         for _ in range(TRIES_MAX):
-            answer = await self._exchange.ask(request)
-            found = answer.document()
-            errors = tuple(found.get("errors") or ())
+            response = await self._exchange.ask(request)
+            document = response.document()
+            errors = tuple(document.get("errors") or ())
             if not any(error.get("type") == "RATE_LIMITED" for error in errors):
-                if not found.get("data"):
-                    raise refusal("GraphQL", answer, self.token.source if self.token else "")
-                return GraphQLAnswer(found["data"], errors, answer)
-            wait = self._exchange.refused(request, answer)
-        raise Limited(f"{self.host.name} goes on refusing requests", wait or 0.0, answer)
+                if not document.get("data"):
+                    raise refusal("GraphQL", response, self.token.source if self.token else "")
+                return GraphQLAnswer(document["data"], errors, response)
+            wait = self._exchange.refused(request, response)
+        raise Limited(f"{self.host.name} is still rate limiting requests", wait or 0.0, response)
 
     def _url(self, path: str) -> str:
         return self._exchange.own(path if "://" in path else f"{self.host.api}/{path.lstrip('/')}")

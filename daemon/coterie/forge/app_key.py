@@ -1,5 +1,7 @@
-"""Speaks as a GitHub App: its private key signs a short-lived word, for which GitHub gives a token for one owner's
-repositories. Checks with annotations are written with such tokens alone."""
+"""GitHub App authentication: sign a short-lived JWT and exchange it for an installation token.
+
+An installation token covers one owner's repositories, and is required to write check runs with annotations.
+"""
 
 import base64
 import json
@@ -22,10 +24,10 @@ if TYPE_CHECKING:  # cryptography is slow to import, so it is loaded only if an 
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 WORD_S: Final = 540
-"""GitHub takes ten minutes at most, and looks at its own clock."""
+"""GitHub allows at most ten minutes, measured by its own clock."""
 CLOCK_AHEAD_S: Final = 60
 RENEWED_S: Final = 300
-"""Tokens are renewed that long before they end."""
+"""How long before its expiry a token is renewed."""
 SOURCE: Final = "the GitHub App"
 _KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
 _PEM_BLOCK: Final = re.compile(
@@ -35,7 +37,7 @@ _PEM_BLOCK: Final = re.compile(
 
 @dataclass(slots=True)
 class AppKey:
-    """The App `id`, with its private key. `now_ms` is Unix time."""
+    """A GitHub App's ID and private key. `now_ms` returns Unix time."""
 
     id: str
     key: "RSAPrivateKey" = field(repr=False)
@@ -43,24 +45,28 @@ class AppKey:
     _tokens: dict[str, tuple[float, Token]] = field(default_factory=dict[str, tuple[float, Token]], repr=False)
 
     async def token_for(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
-        """A token for a repository, and its owner's others. Raises ApiError where the App is not installed there."""
+        """Return an installation token for the repository's owner. Raise ApiError if the App is not installed for the
+        repository.
+        """
         owner = f"{host.name}/{repository.partition('/')[0]}"
-        until, token = self._tokens.get(owner, (0.0, None))
-        if token is None or until - RENEWED_S < self.now_ms() / 1000:
+        expires_at, token = self._tokens.get(owner, (0.0, None))
+        if token is None or expires_at - RENEWED_S < self.now_ms() / 1000:
             api = GitHubApi(host, Token(self._word(), SOURCE), http)
-            until, token = await _token(api, repository)
-            self._tokens[owner] = until, token
+            expires_at, token = await _token(api, repository)
+            self._tokens[owner] = expires_at, token
         return token
 
     def _word(self) -> str:
-        """The JSON web token by which GitHub knows the App."""
+        """Return a JSON Web Token that authenticates the App."""
         from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
         from cryptography.hazmat.primitives.hashes import SHA256
 
         now = self.now_ms() // 1000
         claims = {"iat": now - CLOCK_AHEAD_S, "exp": now + WORD_S, "iss": self.id}
-        signed = ".".join(_encoded(json.dumps(each).encode()) for each in ({"alg": "RS256", "typ": "JWT"}, claims))
-        return f"{signed}.{_encoded(self.key.sign(signed.encode(), PKCS1v15(), SHA256()))}"
+        signing_input = ".".join(
+            _encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "typ": "JWT"}, claims)
+        )
+        return f"{signing_input}.{_encoded(self.key.sign(signing_input.encode(), PKCS1v15(), SHA256()))}"
 
 
 def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
@@ -101,14 +107,16 @@ def _parse_private_key(data: bytes) -> object:
 
 async def _token(api: GitHubApi, repository: str) -> tuple[float, Token]:
     try:
-        with (await api.get(f"/repos/{repository}/installation")).read() as found:
-            installation = int(found["id"])
+        with (await api.get(f"/repos/{repository}/installation")).read() as document:
+            installation = int(document["id"])
     except ApiError as error:
         if error.status == 404:
-            error = ApiError(f"the GitHub App is not installed for {repository}", "install it there", error.answer)
+            error = ApiError(
+                f"the GitHub App is not installed for {repository}", "install the App on that repository", error.answer
+            )
         raise error from None
-    with (await api.send("POST", f"/app/installations/{installation}/access_tokens", {})).read() as told:
-        return datetime.fromisoformat(told["expires_at"]).timestamp(), Token(told["token"], SOURCE)
+    with (await api.send("POST", f"/app/installations/{installation}/access_tokens", {})).read() as grant:
+        return datetime.fromisoformat(grant["expires_at"]).timestamp(), Token(grant["token"], SOURCE)
 
 
 def _encoded(data: bytes) -> str:

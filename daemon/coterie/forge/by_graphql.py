@@ -1,6 +1,7 @@
-"""Asks GitHub for a hundred repositories and all their workflows at once.
+"""Repository listing through GitHub's GraphQL API, which returns up to 100 repositories and their workflows per query.
 
-GraphQL gives up after 10 seconds, and says so by 502 or 504 or by parts that are missing; then less is asked for.
+GitHub aborts a query after 10 seconds, with status 502 or 504 or with partial data. The query is then retried with a
+smaller page size.
 """
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -14,9 +15,9 @@ from coterie.forge.found import File, FoundRepository, Look, readable
 FOLDER: Final = ".github/workflows"
 PAGE_SIZES: Final = (100, 50, 25, 10)
 POLL_SIZE: Final = 25
-"""The repositories that may have been pushed to since the last look without a second request."""
+"""The size of a poll's first page. A second request is needed only if more repositories than this were pushed to."""
 FILES_AT_ONCE: Final = 25
-"""The number of repositories whose files are asked for at once."""
+"""The number of repositories whose files are requested in one query."""
 FORBIDDEN: Final = 403
 _TOO_MUCH: Final = (502, 504)
 _LIMITS_EXCEEDED: Final = "RESOURCE_LIMITS_EXCEEDED"
@@ -42,80 +43,81 @@ query($owner: String!, $first: Int!, $after: String, $files: Boolean!) {{
 
 
 class ByGraphQL:
-    """The repositories of one owner on GitHub."""
+    """A `RepositorySource` for one owner on GitHub."""
 
     def __init__(self, api: GitHubApi, owner: str) -> None:
         self._api = api
         self._owner = owner
         self.unreadable = 0
 
-    async def pages(self, look: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
-        """See `Source`."""
+    async def pages(self, mode: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
         sizes, self.unreadable = list(PAGE_SIZES), 0
         after: str | None = None
         while True:
-            size = POLL_SIZE if look == "newest" and after is None else sizes[0]
-            variables = {"owner": self._owner, "first": size, "after": after, "files": look == "first"}
-            answer = await self._ask(_LIST, variables, is_last_try=len(sizes) == 1)
-            if answer is None:
+            size = POLL_SIZE if mode == "newest" and after is None else sizes[0]
+            variables = {"owner": self._owner, "first": size, "after": after, "files": mode == "first"}
+            response = await self._ask(_LIST, variables, is_last_try=len(sizes) == 1)
+            if response is None:
                 sizes.pop(0)
                 continue
             try:
-                listed = self._owned(answer)["repositories"]
-                nodes, info = listed["nodes"], listed["pageInfo"]
-                after = info["endCursor"] if info["hasNextPage"] else None
+                connection = self._owned(response)["repositories"]
+                nodes, page_info = connection["nodes"], connection["pageInfo"]
+                after = page_info["endCursor"] if page_info["hasNextPage"] else None
             except (KeyError, TypeError):
-                raise answer.answer.odd() from None
-            found, odd = readable(nodes, _repository)
-            self.unreadable += odd
-            yield found
+                raise response.answer.odd() from None
+            repositories, malformed = readable(nodes, _repository)
+            self.unreadable += malformed
+            yield repositories
             if after is None:
                 return
 
     async def files(self, repositories: Sequence[FoundRepository]) -> dict[int, tuple[File, ...]]:
-        """See `Source`. Raises ApiError."""
-        found: dict[int, tuple[File, ...]] = {}
-        waiting, size = list(repositories), FILES_AT_ONCE
-        while waiting:
-            asked = waiting[:size]
-            names = {f"n{index}": each.full_name.partition("/")[2] for index, each in enumerate(asked)}
+        """Return the workflow files of each repository, by repository ID. Raise ApiError on failure."""
+        files_by_id: dict[int, tuple[File, ...]] = {}
+        remaining, size = list(repositories), FILES_AT_ONCE
+        while remaining:
+            batch = remaining[:size]
+            names = {f"n{index}": repository.full_name.partition("/")[2] for index, repository in enumerate(batch)}
             parts = [f"r{name}: repository(owner: $owner, name: ${name}) {{ {_TREE % _FILES} }}" for name in names]
             query = (
                 f"query($owner: String!, {', '.join(f'${name}: String!' for name in names)}) {{ {' '.join(parts)} }}"
             )
-            answer = await self._ask(query, {"owner": self._owner, **names}, is_last_try=size == 1)
-            if answer is None:
+            response = await self._ask(query, {"owner": self._owner, **names}, is_last_try=size == 1)
+            if response is None:
                 size = max(1, size // 2)
                 continue
-            nodes = [answer.data.get(f"r{name}") for name in names]
-            found |= {each.id: _files(node["object"]) for each, node in zip(asked, nodes, strict=True) if node}
-            waiting = waiting[size:]
-        return found
+            nodes = [response.data.get(f"r{name}") for name in names]
+            files_by_id |= {
+                repository.id: _files(node["object"]) for repository, node in zip(batch, nodes, strict=True) if node
+            }
+            remaining = remaining[size:]
+        return files_by_id
 
     async def content(self, repository: FoundRepository, file: File) -> bytes:
-        """See `Source`. Raises ApiError."""
-        answer = await self._api.get(f"/repos/{repository.full_name}/git/blobs/{file.oid}", accept=RAW)
-        return answer.body
+        """Download a file. Raise ApiError on failure."""
+        response = await self._api.get(f"/repos/{repository.full_name}/git/blobs/{file.oid}", accept=RAW)
+        return response.body
 
     async def _ask(self, query: str, variables: Mapping[str, object], is_last_try: bool) -> GraphQLAnswer | None:
-        """The answer; None if less has to be asked for."""
+        """Run a query. Return None if it has to be retried with a smaller size."""
         try:
-            answer = await self._api.graphql(query, variables)
+            response = await self._api.graphql(query, variables)
         except ApiError as error:
             if error.status in _TOO_MUCH and not is_last_try:
                 return None
             raise
-        is_cut = any(error.get("type") == _LIMITS_EXCEEDED for error in answer.errors)
-        return None if is_cut and not is_last_try else answer
+        is_truncated = any(error.get("type") == _LIMITS_EXCEEDED for error in response.errors)
+        return None if is_truncated and not is_last_try else response
 
-    def _owned(self, answer: GraphQLAnswer) -> Mapping[str, Any]:
-        owner: Mapping[str, Any] | None = answer.data["repositoryOwner"]
+    def _owned(self, response: GraphQLAnswer) -> Mapping[str, Any]:
+        owner: Mapping[str, Any] | None = response.data["repositoryOwner"]
         if owner is not None:
             return owner
-        if answer.errors:  # such as single sign-on
-            forbidden = replace(answer.answer, status=FORBIDDEN)  # GraphQL says 200 whatever happens
-            refused = refusal("GraphQL", forbidden, self._api.token.source if self._api.token else "")
-            raise OwnerRefused(refused.message, refused.hint, forbidden)
+        if response.errors:  # for example, single sign-on is required
+            forbidden = replace(response.answer, status=FORBIDDEN)  # GraphQL returns 200 even for errors
+            error = refusal("GraphQL", forbidden, self._api.token.source if self._api.token else "")
+            raise OwnerRefused(error.message, error.hint, forbidden)
         raise NoSuchOwner(self._api.host.name, self._owner)
 
 

@@ -1,4 +1,4 @@
-"""Asks for repositories one by one: Gitea and Forgejo have no GraphQL, and GitHub's is closed to some tokens."""
+"""Repository listing through the REST API, for Gitea, Forgejo and GitHub tokens that cannot use GraphQL."""
 
 import base64
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -15,13 +15,13 @@ FOLDERS: Final[Mapping[Kind, tuple[str, ...]]] = {
     "gitea": (".gitea/workflows", ".github/workflows"),
     "forgejo": (".forgejo/workflows", ".gitea/workflows", ".github/workflows"),
 }
-"""The folders in which each server looks for workflows: the first that there is counts."""
+"""The directories that each forge searches for workflows. The first one that exists is used."""
 NOT_FOUND: Final = 404
 _NEWEST_FIRST: Final = {"sort": "pushed", "direction": "desc"}
 
 
 class ByRest:
-    """The repositories of one owner."""
+    """A `RepositorySource` for one owner that uses one request per repository to list files."""
 
     def __init__(self, api: GitHubApi, owner: str) -> None:
         self._api = api
@@ -29,42 +29,45 @@ class ByRest:
         self.unreadable = 0
         self._list: tuple[str, dict[str, str | int]] | None = None
 
-    async def pages(self, look: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
-        """See `Source`."""
+    async def pages(self, mode: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
         self.unreadable = 0
         if self._list is None:
             self._list = await self._find_list()
-        async with aclosing(self._api.pages(*self._list)) as answers:
-            async for answer in answers:
-                listed = answer.json()
-                nodes = listed.get("data") if isinstance(listed, dict) else listed
+        async with aclosing(self._api.pages(*self._list)) as responses:
+            async for response in responses:
+                document = response.json()
+                nodes = document.get("data") if isinstance(document, dict) else document
                 if not isinstance(nodes, list):
-                    raise answer.odd()
-                found, odd = readable(nodes, _repository)
-                self.unreadable += odd
-                yield [each for each in found if each is not None]
+                    raise response.odd()
+                repositories, malformed = readable(nodes, _repository)
+                self.unreadable += malformed
+                yield [repository for repository in repositories if repository is not None]
 
     async def files(self, repositories: Sequence[FoundRepository]) -> dict[int, tuple[File, ...]]:
-        """See `Source`. Raises Limited."""
-        found = {}
+        """Return the workflow files of each readable repository, by repository ID. Raise RateLimited if rate
+        limited.
+        """
+        files_by_id = {}
         for repository in repositories:
             try:
-                found[repository.id] = await self._files(repository)
+                files_by_id[repository.id] = await self._files(repository)
             except Limited:
                 raise
-            except ApiError:  # a broken repository stops no other; it is told by being left out
+            except ApiError:  # omit the broken repository, which signals the failure, and continue with the others
                 continue
-        return found
+        return files_by_id
 
     async def content(self, repository: FoundRepository, file: File) -> bytes:
-        """See `Source`. Raises ApiError."""
+        """Download a file. Raise ApiError on failure."""
         path = f"/repos/{repository.full_name}/git/blobs/{file.oid}"
         if self._api.host.kind == "github":
             return (await self._api.get(path, accept=RAW)).body
         return base64.b64decode((await self._api.get(path)).document().get("content") or "")
 
     async def _find_list(self) -> tuple[str, dict[str, str | int]]:
-        """The path and parameters of the owner's list: organisations have others than users."""
+        """Return the path and parameters that list the owner's repositories. They differ for organizations and
+        users.
+        """
         name = self._owner
         if self._api.host.kind != "github":
             owner = await self._look_up(f"/orgs/{name}") or await self._look_up(f"/users/{name}")
@@ -76,8 +79,8 @@ class ByRest:
             raise NoSuchOwner(self._api.host.name, name)
         if owner.get("type") == "Organization":
             return f"/orgs/{name}/repos", {**_NEWEST_FIRST}
-        own = (await self._api.get("/user")).document().get("login") if self._api.token else ""
-        if str(own).lower() == name.lower():  # the list of a user has only what is public
+        login = (await self._api.get("/user")).document().get("login") if self._api.token else ""
+        if str(login).lower() == name.lower():  # /users/NAME/repos lists only public repositories
             return "/user/repos", {**_NEWEST_FIRST, "affiliation": "owner"}
         return f"/users/{name}/repos", {**_NEWEST_FIRST}
 
@@ -90,9 +93,9 @@ class ByRest:
             return None
 
     async def _files(self, repository: FoundRepository) -> tuple[File, ...]:
-        for folder in FOLDERS[self._api.host.kind]:
+        for directory in FOLDERS[self._api.host.kind]:
             try:
-                entries = (await self._api.get(f"/repos/{repository.full_name}/contents/{folder}")).json()
+                entries = (await self._api.get(f"/repos/{repository.full_name}/contents/{directory}")).json()
             except ApiError as error:
                 if error.status != NOT_FOUND:
                     raise
@@ -103,12 +106,12 @@ class ByRest:
 
 
 def _file(node: Mapping[str, Any]) -> File | None:
-    """None for a folder, a link or another repository."""
+    """Parse a directory entry. Return None for a directory, symlink or submodule."""
     return File(node["path"], node["sha"], node["size"]) if node["type"] == "file" else None
 
 
 def _repository(node: Mapping[str, Any]) -> FoundRepository | None:
-    """None for one that is archived."""
+    """Parse a repository. Return None if it is archived."""
     if node.get("archived"):
         return None
     return FoundRepository(

@@ -1,6 +1,6 @@
-"""Sends requests to one API, one after the other: waits for its limits, follows its redirects, repeats what only reads.
+"""HTTP transport for a forge API: serializes requests, honors rate limits, follows redirects and retries reads.
 
-The token goes to the API's own origin and nowhere else, whatever a redirect or a `Link` says.
+The token is sent only to the API's origin, even if a redirect or `Link` header points elsewhere.
 """
 
 import json
@@ -25,16 +25,16 @@ API_VERSION: Final = "2022-11-28"
 ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
 REDIRECTS_MAX: Final = 5
 TRIES_MAX: Final = 4
-"""The tries of a request, when the server refuses because of a limit, fails, or cannot be reached."""
+"""The maximum number of attempts after rate limiting, server errors or connection failures."""
 TRY_AGAIN_S: Final = 1.0
-"""Before the second try; doubled before each further one, and a random part longer."""
+"""The delay before the first retry. It doubles with each further retry, and jitter is added."""
 PATIENCE_S: Final = 90.0
-"""The longest wait for a limit to end."""
+"""The default for how long a request waits for a rate limit to reset."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request. One that only `reads` may be sent twice."""
+    """A request to a forge API. A read-only request is safe to retry."""
 
     method: str
     url: str
@@ -46,7 +46,7 @@ class Request:
 
 @dataclass(slots=True)
 class Exchange:
-    """The requests to one host with one token. Tasks may share it."""
+    """The transport for one host and one token. Tasks may share it."""
 
     host: Host
     token: Token | None
@@ -57,68 +57,73 @@ class Exchange:
     chance: Callable[[], float] = random.random
     remembered: Remembered = field(default_factory=Remembered)
     sent: int = 0
-    """The number of requests so far."""
+    """The number of requests sent so far."""
     _turn: trio.Lock = field(default_factory=trio.Lock)
 
     async def ask(self, request: Request) -> Answer:
-        """The answer, after all waits and redirects. Raises ApiError for 400 and above."""
-        for tried in range(1, TRIES_MAX + 1):
-            is_last = tried == TRIES_MAX
+        """Send a request, with waits, retries and redirects. Raise ApiError for status 400 and above."""
+        for attempt in range(1, TRIES_MAX + 1):
+            is_last = attempt == TRIES_MAX
             try:
-                answer = await self._follow(request)
+                response = await self._follow(request)
             except httpx.RequestError as error:
                 if is_last or not (request.reads or isinstance(error, httpx.ConnectError)):
                     raise Unreachable(self.host.web, error) from error
-                await self._pause(tried)
+                await self._pause(attempt)
                 continue
-            if answer.status < 400:
-                self.limits.heard(self._bucket(request), answer.status, answer.headers, "", self.clock())
-                return answer
-            wait = self.refused(request, answer)
+            if response.status < 400:
+                self.limits.heard(self._bucket(request), response.status, response.headers, "", self.clock())
+                return response
+            wait = self.refused(request, response)
             if wait is not None and is_last:
-                raise Limited(f"{self.host.name} goes on refusing requests", wait, answer)
-            if wait is None and (is_last or not _may_pass(request, answer)):
-                raise refusal(request.method, answer, self.token.source if self.token else "")
+                raise Limited(f"{self.host.name} is still rate limiting requests", wait, response)
+            if wait is None and (is_last or not _may_pass(request, response)):
+                raise refusal(request.method, response, self.token.source if self.token else "")
             if wait is None:
-                await self._pause(tried)
-        raise AssertionError("the last try returns or raises")
+                await self._pause(attempt)
+        raise AssertionError("the last attempt returns or raises")
 
-    def refused(self, request: Request, answer: Answer) -> float | None:
-        """Notes a refusal. Returns the seconds to wait if it is because of a limit."""
-        return self.limits.heard(self._bucket(request), answer.status, answer.headers, message_of(answer), self.clock())
+    def refused(self, request: Request, response: Answer) -> float | None:
+        """Record an error response. Return the seconds to wait if it is a rate limit error, otherwise None."""
+        return self.limits.heard(
+            self._bucket(request), response.status, response.headers, message_of(response), self.clock()
+        )
 
     def own(self, url: str) -> str:
-        """The URL, if it is one of this API. Raises ApiError for another server's: it would see the token."""
+        """Return `url` if it has the API's origin. Raise ApiError otherwise, to avoid leaking the token."""
         if _origin(url) != _origin(self.host.api):
-            raise ApiError(f"{self.host.name} refers to another server, {_origin(url)}", "it would see the token")
+            raise ApiError(
+                f"{self.host.name} links or redirects to another server, {_origin(url)}",
+                "the request was not sent, because it would expose the token to that server",
+            )
         return url
 
     async def _follow(self, request: Request) -> Answer:
-        """The first answer that is no redirect."""
+        """Send a request and return the first response that is not a redirect."""
         for _ in range(REDIRECTS_MAX + 1):
-            answer = await self._exchange(request)
-            if answer.status not in (301, 302, 307, 308) or "location" not in answer.headers:
-                return answer
-            place = self.own(urljoin(request.url, answer.headers["location"]))
-            if answer.status in (301, 308):
-                self.remembered.moved(request.url, place)
-            request = replace(request, url=place)
-        raise ApiError(f"{request.url} redirects without end", answer=answer)
+            response = await self._exchange(request)
+            if response.status not in (301, 302, 307, 308) or "location" not in response.headers:
+                return response
+            location = self.own(urljoin(request.url, response.headers["location"]))
+            if response.status in (301, 308):
+                self.remembered.moved(request.url, location)
+            request = replace(request, url=location)
+        raise ApiError(f"too many redirects for {request.url}", answer=response)
 
     async def _exchange(self, request: Request) -> Answer:
-        """Sends a request, when it is its turn and the limits allow it."""
+        """Send a request as soon as the rate limits and earlier requests allow it."""
         content = None if request.body is None else json.dumps(request.body).encode()
         async with self._its_turn(request):
             self.limits.sent(self.clock(), writes=not request.reads)
             self.sent += 1
             headers = self._headers(request)
-            async with self.http.stream(request.method, request.url, headers=headers, content=content) as response:
-                told = bytearray()
-                async for piece in response.aiter_bytes():
-                    told += piece
-                    if len(told) > ANSWER_BYTES_MAX:
-                        raise ApiError(f"{request.url} answers with more than {ANSWER_BYTES_MAX} bytes")
-                return Answer(response.status_code, request.url, dict(response.headers), bytes(told))
+            async with self.http.stream(request.method, request.url, headers=headers, content=content) as stream:
+                body = bytearray()
+                async for chunk in stream.aiter_bytes():
+                    body += chunk
+                    if len(body) > ANSWER_BYTES_MAX:
+                        raise ApiError(f"the response from {request.url} exceeds {ANSWER_BYTES_MAX} bytes")
+                return Answer(stream.status_code, request.url, dict(stream.headers), bytes(body))
 
     def _headers(self, request: Request) -> dict[str, str]:
         headers = {"Accept": request.accept, **request.conditions}
@@ -132,11 +137,14 @@ class Exchange:
 
     @asynccontextmanager
     async def _its_turn(self, request: Request) -> AsyncGenerator[None]:
-        """Waits for the limits, and then for other requests. Who waits for a limit holds up nobody with another one."""
+        """Wait for the rate limit, then acquire the lock.
+
+        The lock is not held while waiting, so requests in other rate limit buckets are not blocked.
+        """
         while True:
             while wait := self._wait_s(request):
                 if wait > self.patience_s:
-                    raise Limited(f"{self.host.name} takes no more requests for {wait:.0f} s", wait)
+                    raise Limited(f"rate limit of {self.host.name} exceeded; retry in {wait:.0f} s", wait)
                 await trio.sleep(wait)
             async with self._turn:
                 if not self._wait_s(request):
@@ -146,16 +154,16 @@ class Exchange:
     def _wait_s(self, request: Request) -> float:
         return self.limits.wait_s(self._bucket(request), self.clock(), writes=not request.reads)
 
-    async def _pause(self, tried: int) -> None:
-        await trio.sleep(compute_backoff(tried - 1, TRY_AGAIN_S) * (1 + self.chance()))
+    async def _pause(self, attempt: int) -> None:
+        await trio.sleep(compute_backoff(attempt - 1, TRY_AGAIN_S) * (1 + self.chance()))
 
     def _bucket(self, request: Request) -> str:
         return bucket_of(urlsplit(request.url).path.removeprefix(urlsplit(self.host.api).path))
 
 
-def _may_pass(request: Request, answer: Answer) -> bool:
-    """Tells whether another try may help. GraphQL's 502 and 504 mean that the query is too large."""
-    return request.method == "GET" and answer.status in (500, 502, 503, 504)
+def _may_pass(request: Request, response: Answer) -> bool:
+    """Return whether a retry may succeed. For GraphQL, 502 and 504 mean that the query is too large."""
+    return request.method == "GET" and response.status in (500, 502, 503, 504)
 
 
 def _origin(url: str) -> str:

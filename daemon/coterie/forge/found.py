@@ -1,4 +1,4 @@
-"""Describes what is found at a host: repositories, and their workflows with tags. All this text is of others."""
+"""Repositories and tagged workflows discovered on a forge. All of their text is untrusted input."""
 
 import re
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
@@ -15,41 +15,41 @@ _MAY_HAVE_TAGS: Final = re.compile("|".join(("p2p", *VARIABLES, *TAGS)).encode()
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file in a folder of workflows. `content` is None where the list of files did not bring it along."""
+    """A file in a workflow directory. `content` is None if the listing did not include it."""
 
     path: str
     oid: str
-    """Git's id of the content: what is read once need never be read again, in whichever repository."""
+    """The Git object ID. Content with the same ID is downloaded only once, across all repositories."""
     size: int
     content: bytes | None = None
 
     @property
     def is_workflow(self) -> bool:
-        """Is it read as a workflow by its host, and here?"""
+        """Whether both the forge and Coterie treat the file as a workflow."""
         return self.path.endswith((".yml", ".yaml")) and self.size <= FILE_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)
 class FoundRepository:
-    """A repository as it is listed. `files` is None where the list did not tell them."""
+    """A repository in an owner's listing. `files` is None if the listing did not include them."""
 
     id: int
     full_name: str
     pushed_at: str
     branch: str
-    """Its default branch: only there workflows are looked for."""
+    """The default branch, which is the only one searched for workflows."""
     commit: str = ""
-    """The newest of that branch; empty where the list does not tell it."""
+    """The head of the default branch, or empty if the listing does not include it."""
     is_private: bool = False
     is_fork: bool = False
     tree: str = ""
-    """Changes with the folder of workflows; empty where the list does not tell."""
+    """The tree ID of the workflow directory, or empty if the listing does not include it."""
     files: tuple[File, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class FoundWorkflow:
-    """A workflow file with at least one tag, or with what was meant to be one."""
+    """A workflow file with at least one tag, which may be malformed."""
 
     path: str
     oid: str
@@ -58,7 +58,7 @@ class FoundWorkflow:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A repository and its tagged workflows. `problem` tells why they could not be read, empty where they were."""
+    """A repository and its tagged workflows. `problem` is the error message if they could not be read."""
 
     repository: FoundRepository
     workflows: tuple[FoundWorkflow, ...] = ()
@@ -66,39 +66,39 @@ class Found:
 
 
 Look = Literal["first", "whole", "newest"]
-"""first: nothing is known yet, so that the files are wanted too; newest: the first page will do most of the time."""
+""""first" also fetches files because nothing is cached yet. "newest" usually needs only the first page."""
 
 
 class Source(Protocol):
-    """One way to ask for the repositories of an owner."""
+    """An API that lists the repositories of an owner."""
 
     unreadable: int
-    """The number of repositories that the last list could not show."""
+    """The number of malformed entries in the last listing."""
 
-    def pages(self, look: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
-        """The repositories, the newest pushes first. Archived ones are left out. Raises ApiError."""
+    def pages(self, mode: Look) -> AsyncGenerator[Sequence[FoundRepository]]:
+        """Yield pages of unarchived repositories, most recently pushed first. Raise ApiError on failure."""
         ...
 
     async def files(self, repositories: Sequence[FoundRepository]) -> dict[int, tuple[File, ...]]:
-        """The files of some repositories by their ids; one that cannot be read is left out."""
+        """Return the workflow files of each repository, by repository ID. Unreadable repositories are omitted."""
         ...
 
     async def content(self, repository: FoundRepository, file: File) -> bytes:
-        """The content of a file."""
+        """Download a file."""
         ...
 
 
 def readable(nodes: Iterable[Mapping[str, Any] | None], read: Callable[[Mapping[str, Any]], T]) -> tuple[list[T], int]:
-    """Reads what a host lists, and counts what has another form: one odd repository keeps no other from being found."""
-    found, odd = [], 0
+    """Parse listing entries with `read`. Return the results and the number of malformed entries that were skipped."""
+    parsed, malformed = [], 0
     for node in nodes:
         try:
-            found.append(read(node or {}))
+            parsed.append(read(node or {}))
         except (KeyError, TypeError, AttributeError):
-            odd += 1
-    return found, odd
+            malformed += 1
+    return parsed, malformed
 
 
 def may_have_tags(content: bytes) -> bool:
-    """Most files have none, and need not be read as YAML."""
+    """Return whether a file might contain tags. Most files do not, and can skip YAML parsing."""
     return _MAY_HAVE_TAGS.search(content) is not None

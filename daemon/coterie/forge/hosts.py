@@ -1,7 +1,7 @@
-"""Names the servers that hold repositories, and the addresses of their APIs.
+"""Forge hosts, repository owners and API URLs.
 
-A name such as `acme` means github.com, or the server that GitHub's own tools are told to use: by `GH_HOST`, or by
-`GITHUB_SERVER_URL` with `GITHUB_API_URL` and `GITHUB_GRAPHQL_URL`.
+A bare name such as `acme` refers to github.com, unless the environment selects another server in the same way as for
+GitHub's own tools: with `GH_HOST`, or with `GITHUB_SERVER_URL`, `GITHUB_API_URL` and `GITHUB_GRAPHQL_URL`.
 """
 
 import re
@@ -23,26 +23,26 @@ RECOGNISE_S_MAX: Final = 10.0
 OK: Final = 200
 _KNOWN: Final[Mapping[str, Kind]] = {"github.com": "github", "codeberg.org": "forgejo", "gitea.com": "gitea"}
 _VERSION: Final = re.compile(r'"version"\s*:\s*"([^"]+)"')
-_EXAMPLES: Final = "name a user or an organisation: acme, github.com/acme or https://git.example.org/team"
+_EXAMPLES: Final = "specify a user or an organization: acme, github.com/acme or https://git.example.org/team"
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """One server. `graphql` is empty where there is none."""
+    """A forge server. `graphql` is empty if it has no GraphQL API."""
 
     name: str
-    """`github.com`; with its port if that is not the usual one, and with the path below which it serves."""
+    """The host name, such as `github.com`, followed by any non-default port and path prefix."""
     kind: Kind
     web: str
     api: str
     graphql: str = ""
     is_assumed: bool = False
-    """True where nobody said which software it is; `recognised` asks it."""
+    """True if `kind` is only a guess. `detect_forge` determines the actual kind."""
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """A user or an organisation on a host."""
+    """A user or an organization on a host."""
 
     host: Host
     name: str
@@ -52,18 +52,18 @@ class Owner:
 
 
 def read_owner(text: str, environment: Mapping[str, str]) -> Owner:
-    """Reads `acme`, `github.com/acme` or `https://git.example.org/team`. Raises UserError."""
+    """Parse `acme`, `github.com/acme` or `https://git.example.org/team`. Raise UserError if invalid."""
     web, _, name = text.strip().rstrip("/").rpartition("/")
     name = name.removeprefix("@")
     if not name or not name.replace("-", "").replace("_", "").replace(".", "").isalnum():
-        raise UserError(f"{text!r} names no owner of repositories", _EXAMPLES)
+        raise UserError(f"invalid repository owner {text!r}", _EXAMPLES)
     if web and "://" not in web and not _is_host(web):
-        raise UserError(f"{text!r} is a repository, not its owner", f"name the owner alone: {web}")
+        raise UserError(f"{text!r} is a repository, not an owner", f"specify only the owner: {web}")
     return Owner(read_host(web, environment), name)
 
 
 def read_host(text: str, environment: Mapping[str, str]) -> Host:
-    """Reads `github.com` or `https://git.example.org`; empty means the usual host. Raises UserError."""
+    """Parse `github.com` or `https://git.example.org`; empty selects the default host. Raise UserError if invalid."""
     server = environment.get("GITHUB_SERVER_URL") or GITHUB
     web = text.rstrip("/") or environment.get("GH_HOST") or server
     host = _host_at(web if "://" in web else f"https://{web}")
@@ -75,22 +75,22 @@ def read_host(text: str, environment: Mapping[str, str]) -> Host:
 
 
 async def recognised(host: Host, http: "httpx.AsyncClient") -> Host:
-    """Asks a host, without a token, whether it is Gitea or Forgejo. What answers neither way is GitHub Enterprise.
+    """Detect Gitea or Forgejo with an unauthenticated request. Any other server is assumed to be GitHub Enterprise.
 
-    Raises Unreachable.
+    Raise ForgeUnreachable if the host does not respond.
     """
     if not host.is_assumed:
         return host
-    import httpx  # who only reads names need not wait for it
+    import httpx  # slow to import, and not needed for parsing names
 
     try:
-        answer = await http.get(f"{host.web}/api/v1/version", timeout=RECOGNISE_S_MAX)
+        response = await http.get(f"{host.web}/api/v1/version", timeout=RECOGNISE_S_MAX)
     except httpx.RequestError as error:
         raise Unreachable(host.web, error) from error
-    told = _VERSION.search(answer.text) if answer.status_code == OK else None
-    if told is None:
+    version = _VERSION.search(response.text) if response.status_code == OK else None
+    if version is None:
         return replace(host, is_assumed=False)
-    return _of_kind(host, "forgejo" if "+gitea" in told[1] else "gitea")
+    return _of_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
 
 
 def _host_at(web: str) -> Host:
@@ -98,12 +98,12 @@ def _host_at(web: str) -> Host:
         url = urlsplit(web)
         port = url.port
     except ValueError:
-        raise UserError(f"{web!r} is no address of a server", _EXAMPLES) from None
+        raise UserError(f"invalid server URL {web!r}", _EXAMPLES) from None
     if url.scheme not in ("https", "http") or not url.hostname or url.username or url.query or url.fragment:
-        raise UserError(f"{web!r} is no address of a server", _EXAMPLES)
-    place = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
-    place += f":{port}" if port not in (None, {"https": 443, "http": 80}[url.scheme]) else ""
-    name = f"{place}{url.path.rstrip('/')}"
+        raise UserError(f"invalid server URL {web!r}", _EXAMPLES)
+    authority = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
+    authority += f":{port}" if port not in (None, {"https": 443, "http": 80}[url.scheme]) else ""
+    name = f"{authority}{url.path.rstrip('/')}"
     host = Host(name, "github", f"{url.scheme}://{name}", "")
     kind = _KNOWN.get(name) or ("github" if name.endswith(".ghe.com") else None)
     return _of_kind(host, kind) if kind else replace(_of_kind(host, "github"), is_assumed=True)

@@ -1,4 +1,4 @@
-"""Remembers answers by their ETags, so that what did not change costs nothing, and where renamed things have gone."""
+"""A cache of responses for conditional requests, and of permanent redirects."""
 
 from typing import Final
 
@@ -9,18 +9,18 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 MOVED_MAX: Final = 10_000
 
 Key = tuple[str, str, str]
-"""URL, Accept and the digest of the token: GitHub's ETags depend on all three."""
+"""The URL, the Accept header and the token's digest. GitHub's ETags depend on all three."""
 
 
 class Remembered:
-    """Keeps the last answers; those that were longest of no use go first."""
+    """A size-limited response cache with LRU eviction."""
 
     def __init__(self) -> None:
         self._answers = BoundedCache[Key, Answer](max_weight=BYTES_MAX)
         self._moved = BoundedCache[str, str](MOVED_MAX, lru=False)
 
     def conditions(self, key: Key) -> dict[str, str]:
-        """The headers that ask whether the answer is still the same."""
+        """Return the headers that revalidate the cached response, if there is one."""
         cached = self._answers.peek(key)
         headers = cached.headers if cached else {}
         if "etag" in headers:
@@ -28,23 +28,21 @@ class Remembered:
         return {"If-Modified-Since": headers["last-modified"]} if "last-modified" in headers else {}
 
     def answer(self, key: Key) -> Answer | None:
-        """The answer that the server says is still the same."""
         return self._answers.get(key)
 
-    def keep(self, key: Key, answer: Answer) -> None:
-        """Remembers an answer if the server can tell later whether it is still the same."""
+    def keep(self, key: Key, response: Answer) -> None:
+        """Cache a response if it has a validator (ETag or Last-Modified) and is not too large."""
         self.forget(key)
-        if {"etag", "last-modified"} & answer.headers.keys() and len(answer.body) <= BYTES_MAX // 4:
-            self._answers.put(key, answer, len(answer.body))
+        if {"etag", "last-modified"} & response.headers.keys() and len(response.body) <= BYTES_MAX // 4:
+            self._answers.put(key, response, len(response.body))
 
     def forget(self, key: Key) -> None:
-        """Drops an answer."""
         self._answers.discard(key)
 
     def moved(self, old: str, new: str) -> None:
-        """Something was renamed for good."""
+        """Record a permanent redirect."""
         self._moved.put(old, new)
 
     def place_of(self, url: str) -> str:
-        """The URL under which something is found now."""
+        """Return the target of a recorded permanent redirect, or `url` if there is none."""
         return self._moved.get(url, url)

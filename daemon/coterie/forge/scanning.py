@@ -1,6 +1,6 @@
-"""Finds the tagged workflows of an owner's repositories, and afterwards asks only for what is new.
+"""Incremental scanning of an owner's repositories for tagged workflows.
 
-A first look takes one request for a hundred repositories, and one that finds nothing new takes one in all.
+The first scan takes one request per 100 repositories. A later scan that finds no changes takes a single request.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -20,23 +20,23 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.workflow.tags import WorkflowTags, read_tags_untrusted
 
 WHOLE_S: Final = 3600.0
-"""The time between looks at the whole list: deleted, archived and renamed ones are not among the newest pushes."""
+"""The time between full scans. Only a full scan notices deleted, archived and renamed repositories."""
 RETRY_S: Final = 600.0
-"""The time until unreadable repositories are tried again: some never can be read, and each try costs requests."""
+"""The delay before retrying unreadable repositories. Some are never readable, and each attempt costs requests."""
 KNOWN_MAX: Final = 100_000
-UNREAD: Final = "its workflows could not be read"
+UNREAD: Final = "cannot read the repository's workflows"
 _CLOSED: Final = (200, 400, 403, 404)
-"""The answers of GraphQL to tokens that may not use it; and 200 for a query that an older server does not know."""
+"""GraphQL's statuses for tokens that may not use it, and 200 for a query that an older server does not support."""
 
 
 @dataclass(slots=True)
 class KnownTags:
-    """The tags of all files that were read, by the ids of their contents; None for a file without any."""
+    """The tags of all files read so far, by Git object ID. The value is None for a file without tags."""
 
     by_oid: BoundedCache[str, WorkflowTags | None] = field(default_factory=lambda: BoundedCache(KNOWN_MAX, lru=False))
 
     async def read(self, oid: str, content: bytes) -> None:
-        """Reads the tags of a file."""
+        """Parse a file's tags and cache them."""
         tags = None
         if may_have_tags(content):
             tags = await trio.to_thread.run_sync(read_tags_untrusted, content)
@@ -45,34 +45,34 @@ class KnownTags:
 
 
 class Scanner:
-    """The repositories of one owner as they were at the last look. Scanners may share what they know of files."""
+    """The repositories of one owner as of the last scan. Scanners may share a tag cache."""
 
     def __init__(
         self,
         api: GitHubApi,
         owner: str,
-        known: KnownTags | None = None,
+        tag_cache: KnownTags | None = None,
         clock: Callable[[], float] = trio.current_time,
     ) -> None:
         self.api = api
         self.found: dict[int, Found] = {}
-        self._known = known or KnownTags()
+        self._known = tag_cache or KnownTags()
         self._clock = clock
         self._whole_at = self._retry_at = -inf
         self._newest = ""
-        """The time of the newest push that a whole look has seen."""
+        """The time of the newest push seen by a completed scan."""
         self._rest = ByRest(api, owner)
         self._source: Source = ByGraphQL(api, owner) if api.host.graphql and api.token else self._rest
 
     @property
     def unreadable(self) -> int:
-        """The number of repositories that the host could not even list."""
+        """The number of malformed entries in the host's repository listing."""
         return self._source.unreadable
 
     async def look(self) -> list[Found]:
-        """Asks what is new. Returns the repositories that are new, or have changed, or could not be read before.
+        """Scan for changes. Return the repositories that are new, have changed or were unreadable before.
 
-        Raises ApiError where the list cannot be had. What was found until then is kept in `found`.
+        Raise ApiError if the listing fails. Partial results remain in `results`.
         """
         try:
             return await self._look()
@@ -86,51 +86,57 @@ class Scanner:
 
     async def _look(self) -> list[Found]:
         now, retry_at = self._clock(), self._retry_at
-        self._retry_at = -inf  # should this look be cut short, the next one takes up what is left
-        is_whole = now >= self._whole_at
-        listed: dict[int, str] = {}
+        self._retry_at = -inf  # if this scan is interrupted, the next one retries the remaining repositories
+        is_full_scan = now >= self._whole_at
+        push_times: dict[int, str] = {}
         changed: list[Found] = []
         async with aclosing(
-            self._source.pages("newest" if not is_whole else "whole" if self.found else "first")
+            self._source.pages("newest" if not is_full_scan else "whole" if self.found else "first")
         ) as pages:
             async for page in pages:
-                listed |= {each.id: each.pushed_at for each in page}
-                changed += await self._take([each for each in page if self._is_new(each)])
-                if not is_whole and page and page[-1].pushed_at < self._newest:
+                push_times |= {repository.id: repository.pushed_at for repository in page}
+                changed += await self._take([repository for repository in page if self._is_new(repository)])
+                if not is_full_scan and page and page[-1].pushed_at < self._newest:
                     break
-        if is_whole:
-            self.found = {id_: found for id_, found in self.found.items() if id_ in listed}
+        if is_full_scan:
+            self.found = {id_: result for id_, result in self.found.items() if id_ in push_times}
             self._whole_at = now + WHOLE_S
         if now >= retry_at:
-            done = {found.repository.id for found in changed}
-            unread = [found.repository for id_, found in self.found.items() if found.problem and id_ not in done]
-            changed += await self._take(unread)
+            scanned_ids = {result.repository.id for result in changed}
+            unreadable = [
+                result.repository for id_, result in self.found.items() if result.problem and id_ not in scanned_ids
+            ]
+            changed += await self._take(unreadable)
             retry_at = now + RETRY_S
-        self._retry_at, self._newest = retry_at, max(self._newest, *listed.values(), "")
+        self._retry_at, self._newest = retry_at, max(self._newest, *push_times.values(), "")
         return changed
 
-    def _is_new(self, listed: FoundRepository) -> bool:
-        known = self.found.get(listed.id)
-        return known is None or known.repository != replace(listed, files=None)
+    def _is_new(self, repository: FoundRepository) -> bool:
+        previous = self.found.get(repository.id)
+        return previous is None or previous.repository != replace(repository, files=None)
 
     async def _take(self, repositories: Sequence[FoundRepository]) -> list[Found]:
-        """Reads the workflows of new repositories, asking for files only where nobody has told them yet."""
-        files = {each.id: each.files for each in repositories if each.files is not None}
-        asked = []
-        for each in repositories:
-            known = self.found.get(each.id, Found(each, problem=UNREAD))
-            self.found[each.id] = Found(replace(each, files=None), known.workflows, UNREAD)
-            if each.tree and each.tree == known.repository.tree and not known.problem:
-                self.found[each.id] = replace(self.found[each.id], problem="")  # what was pushed is elsewhere
-            elif each.files is None:
-                asked.append(each)
-        files |= await self._source.files(asked) if asked else {}
-        for id_, its in files.items():
-            self.found[id_] = await self._read(self.found[id_].repository, its)
-        return [self.found[each.id] for each in repositories]
+        """Read the workflows of new or changed repositories, fetching files only if the listing did not include
+        them.
+        """
+        files = {repository.id: repository.files for repository in repositories if repository.files is not None}
+        to_fetch = []
+        for repository in repositories:
+            previous = self.found.get(repository.id, Found(repository, problem=UNREAD))
+            self.found[repository.id] = Found(replace(repository, files=None), previous.workflows, UNREAD)
+            if repository.tree and repository.tree == previous.repository.tree and not previous.problem:
+                self.found[repository.id] = replace(
+                    self.found[repository.id], problem=""
+                )  # the workflow directory is unchanged
+            elif repository.files is None:
+                to_fetch.append(repository)
+        files |= await self._source.files(to_fetch) if to_fetch else {}
+        for id_, repository_files in files.items():
+            self.found[id_] = await self._read(self.found[id_].repository, repository_files)
+        return [self.found[repository.id] for repository in repositories]
 
     async def _read(self, repository: FoundRepository, files: Iterable[File]) -> Found:
-        """The tagged workflows among the files of a repository."""
+        """Find the tagged workflows among the files of a repository."""
         workflows: list[FoundWorkflow] = []
         for file in files:
             if not file.is_workflow:

@@ -1,6 +1,6 @@
-"""Surveys the repositories of several owners, on several hosts: their tagged workflows, and which of them run there.
+"""A survey of the tagged workflows of several owners and hosts, and of whether the forge also runs them.
 
-A host runs a workflow whatever its tags say, so what is allowed here runs twice until it is disabled there.
+A forge ignores tags, so a workflow that is allowed in the coterie runs twice until it is disabled on the forge.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,7 +26,7 @@ RunsThere = Literal["yes", "disabled", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class Surveyed:
-    """A tagged workflow. `repository` has its host; `allowed` tells whether it may start here by itself."""
+    """A tagged workflow. `repository` includes the host, and `allowed` is whether it may start automatically."""
 
     repository: str
     branch: str
@@ -38,28 +38,31 @@ class Surveyed:
 
     @property
     def is_for_us(self) -> bool:
-        """Do its tags ask for a run in the coterie, or allow it?"""
+        """Whether the workflow's tags request or permit a run in the coterie."""
         return self.workflow.tags.route != "github" and self.workflow.tags.why != BROKEN
 
     @property
     def runs_twice(self) -> bool:
-        """Does its host run what a daemon that looks after the owner runs too?"""
+        """Whether the workflow runs both on the forge and in a coterie that watches the owner."""
         return self.allowed and self.is_for_us and self.there == "yes"
 
 
 @dataclass(slots=True)
 class Account:
-    """An owner, and what became of the last look."""
+    """An owner and the result of its last scan."""
 
     owner: Owner
     scanner: Scanner | None = None
     problem: UserError | None = None
     there: dict[str, dict[str, RunsThere]] = field(default_factory=dict[str, dict[str, RunsThere]])
-    """The workflows that their host runs, by their paths, for each repository that was asked about."""
+    """The state of each workflow on the forge, by repository and path, for the repositories queried so far."""
 
 
 class Survey:
-    """The owners. Those on one host share its API, and so its token and limits, of which `floor` is left to others."""
+    """A set of owners to scan.
+
+    Owners on the same host share one API client, token and rate limit, of which `reserved_fraction` is left unused.
+    """
 
     def __init__(
         self,
@@ -78,47 +81,47 @@ class Survey:
         self._known = KnownTags()
 
     async def look(self) -> bool:
-        """Looks at all owners; one that cannot be asked keeps no other from it. Tells whether anything is new."""
-        is_new = False
+        """Scan all owners, continuing after errors. Return whether anything changed."""
+        has_changes = False
         for account in self.accounts:
             try:
-                is_new |= await self._look(account)
+                has_changes |= await self._look(account)
                 account.problem = None
             except UserError as error:
                 account.problem = error
-        return is_new
+        return has_changes
 
     @property
     def workflows(self) -> list[Surveyed]:
-        """Sorts what was found by names."""
-        found = [
-            self._surveyed(account, each, workflow)
+        """All tagged workflows, sorted by repository and path."""
+        surveyed = [
+            self._surveyed(account, result, workflow)
             for account in self.accounts
-            for each in (account.scanner.found.values() if account.scanner else ())
-            for workflow in each.workflows
+            for result in (account.scanner.found.values() if account.scanner else ())
+            for workflow in result.workflows
         ]
-        return sorted(found, key=lambda each: (each.repository, each.workflow.path))
+        return sorted(surveyed, key=lambda result: (result.repository, result.workflow.path))
 
-    async def disable_there(self, found: Surveyed) -> None:
-        """Makes its host leave a workflow alone from now on. What keeps it from that is a problem of the account."""
-        api, path = await self._api(found.account.owner), found.workflow.path
-        full_name = found.repository.removeprefix(f"{api.host.name}/")
+    async def disable_there(self, surveyed: Surveyed) -> None:
+        """Disable a workflow on its forge. A failure is stored in the owner's `problem`."""
+        api, path = await self._api(surveyed.account.owner), surveyed.workflow.path
+        full_name = surveyed.repository.removeprefix(f"{api.host.name}/")
         try:
             await api.send("PUT", f"/repos/{full_name}/actions/workflows/{quote(path.rpartition('/')[2])}/disable")
-            found.account.there[full_name][path] = "disabled"
+            surveyed.account.there[full_name][path] = "disabled"
         except ApiError as error:
-            found.account.problem = error
+            surveyed.account.problem = error
 
     async def _look(self, account: Account) -> bool:
         if account.scanner is None:
             account.scanner = Scanner(await self._api(account.owner), account.owner.name, self._known)
         changed = await account.scanner.look()
-        for each in changed:
-            account.there.pop(each.repository.full_name, None)
-        for each in account.scanner.found.values():
-            is_ours = any(workflow.tags.route != "github" for workflow in each.workflows)
-            if is_ours and each.repository.full_name not in account.there:
-                account.there[each.repository.full_name] = await runs_there(account.scanner.api, each)
+        for result in changed:
+            account.there.pop(result.repository.full_name, None)
+        for result in account.scanner.found.values():
+            has_coterie_workflow = any(workflow.tags.route != "github" for workflow in result.workflows)
+            if has_coterie_workflow and result.repository.full_name not in account.there:
+                account.there[result.repository.full_name] = await runs_there(account.scanner.api, result)
         return bool(changed)
 
     async def _api(self, owner: Owner) -> GitHubApi:
@@ -128,8 +131,8 @@ class Survey:
             self._apis[owner.host.name] = GitHubApi(host, token, self._http, limits=limits)
         return self._apis[owner.host.name]
 
-    def _surveyed(self, account: Account, found: Found, workflow: FoundWorkflow) -> Surveyed:
-        repository = found.repository
+    def _surveyed(self, account: Account, result: Found, workflow: FoundWorkflow) -> Surveyed:
+        repository = result.repository
         name = f"{account.owner.host.name}/{repository.full_name}"
         return Surveyed(
             repository=name,
@@ -142,26 +145,28 @@ class Survey:
         )
 
 
-async def runs_there(api: GitHubApi, found: Found) -> dict[str, RunsThere]:
-    """The workflows of a repository that its host runs, by path; empty where it does not tell. Raises Limited."""
+async def runs_there(api: GitHubApi, result: Found) -> dict[str, RunsThere]:
+    """Return the forge's state of each workflow by path, or nothing if unavailable. Raise RateLimited if rate
+    limited.
+    """
 
     def read(workflow: Mapping[str, str]) -> tuple[str, RunsThere]:
         return workflow["path"], "yes" if workflow["state"] == "active" else "disabled"
 
     try:
-        return dict(await api.listed(f"/repos/{found.repository.full_name}/actions/workflows", read, "workflows"))
+        return dict(await api.listed(f"/repos/{result.repository.full_name}/actions/workflows", read, "workflows"))
     except Limited:
         raise
-    except ApiError:  # Forgejo has no such list, and some tokens may not see GitHub's
+    except ApiError:  # Forgejo has no such endpoint, and some tokens may not read GitHub's
         return {}
 
 
 async def own_account(environment: Mapping[str, str], http: httpx.AsyncClient) -> Owner:
-    """Whoever the token is of. Raises UserError without one."""
+    """Return the account that the token belongs to. Raise UserError if there is no token."""
     host = await recognised(read_host("", environment), http)
     token = await find_token(host, environment)
     if token is None:
-        hint = f"or sign in by `gh auth login`, or set {token_variables(host)[-1]}"
-        raise UserError("nobody says whose repositories to look at: name them by --owner", hint)
+        hint = f"alternatively, sign in with `gh auth login` or set {token_variables(host)[-1]}"
+        raise UserError("no repository owner is specified: pass --owner", hint)
     login = (await GitHubApi(host, token, http).get("/user")).document().get("login", "")
     return read_owner(f"{host.web}/{login}", environment)

@@ -1,4 +1,7 @@
-"""Finds the token for a host where GitHub's own tools look for it. It is never stored, and shows only its end."""
+"""Lookup of forge tokens in the same places as GitHub's own tools.
+
+A token is never stored, and only its last characters are ever displayed.
+"""
 
 import hashlib
 import re
@@ -14,9 +17,9 @@ from coterie.forge.hosts import Host
 from coterie_protocols.errors import UserError
 
 GH_S_MAX: Final = 10.0
-"""The time for GitHub's own program to look for its token."""
+"""The timeout for `gh auth token`."""
 HOST_PREFIX: Final = "COTERIE_TOKEN_"
-"""`COTERIE_TOKEN_git_example_org` is for that host alone, so that several can be asked."""
+"""The prefix of per-host variables such as `COTERIE_TOKEN_git_example_org`, which allow using several hosts."""
 _TOKEN: Final = re.compile(r"[!-~]+")
 _GITHUB: Final = ("GH_TOKEN", "GITHUB_TOKEN")
 _ENTERPRISE: Final = ("GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN")
@@ -25,7 +28,7 @@ _OTHERS: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN",)}
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Token:
-    """A secret, and where it came from."""
+    """An API token and a description of its source."""
 
     value: str
     source: str
@@ -35,28 +38,30 @@ class Token:
 
     @property
     def digest(self) -> str:
-        """Tells tokens apart without telling them."""
+        """A hash that identifies the token without revealing it."""
         return hashlib.sha256(self.value.encode()).hexdigest()
 
     def hidden_in(self, text: str) -> str:
-        """The text without the token."""
+        """Return `text` with the token masked."""
         return text.replace(self.value, "***")
 
 
 def token_variables(host: Host) -> tuple[str, ...]:
-    """The variables that may hold the token for a host, the first that is set counts."""
-    own = HOST_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", host.name)
+    """Return the environment variables that may hold a host's token, in order of precedence."""
+    host_variable = HOST_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", host.name)
     if host.kind != "github":
-        return own, *_OTHERS[host.kind]
-    return own, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
+        return host_variable, *_OTHERS[host.kind]
+    return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
 
 
 async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None:
-    """The token of the environment, else that of `gh auth token`; None without one. Raises UserError for an odd one."""
+    """Return a token from the environment or `gh auth token`, or None. Raise UserError if a variable is malformed."""
     for name in token_variables(host):
         if value := environment.get(name, "").strip():
-            if not _TOKEN.fullmatch(value):  # an error of the HTTP library would show it
-                raise UserError(f"{name} holds no token: there are blanks or odd characters in it", "copy it anew")
+            if not _TOKEN.fullmatch(value):  # the HTTP library's error would reveal the value
+                raise UserError(
+                    f"{name} is not a valid token: it contains whitespace or invalid characters", "copy the token again"
+                )
             return Token(value, name)
     if host.kind != "github":
         return None
@@ -65,13 +70,13 @@ async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None
 
 
 def token_of_gh(hostname: str = "") -> str:
-    """The token with which GitHub's program `gh` is logged in here; empty without one. Blocks."""
+    """Return the token of the GitHub CLI, or an empty string if it is not logged in. This call blocks."""
     program = shutil.which("gh")
     if program is None:
         return ""
     command = [program, "auth", "token", *(["--hostname", hostname] if hostname else [])]
     try:
-        told = subprocess.run(command, capture_output=True, text=True, timeout=GH_S_MAX, stdin=subprocess.DEVNULL)
+        process = subprocess.run(command, capture_output=True, text=True, timeout=GH_S_MAX, stdin=subprocess.DEVNULL)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return told.stdout.partition("\n")[0].strip() if told.returncode == 0 else ""
+    return process.stdout.partition("\n")[0].strip() if process.returncode == 0 else ""

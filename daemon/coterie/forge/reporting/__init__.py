@@ -1,4 +1,4 @@
-"""Reports the jobs of pushed commits to the service that has the repository: GitHub, Gitea or Forgejo.
+"""Reporting of job results for pushed commits to the forge that hosts the repository.
 
-Reads runs and never changes them: what cannot be reported fails no run.
+This package only reads runs, so a failure to report never fails a run.
 """

@@ -1,4 +1,4 @@
-"""Chooses how a commit is reported: by which service, with which token."""
+"""Selection of the API and token that are used to report on a commit."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ TOKENS_MAX: Final = 64
 
 @dataclass(slots=True)
 class Accounts:
-    """Reports by `app`, if there is one and GitHub has the repository, else by any token."""
+    """The credentials for reporting: `app` if it is set and the forge is GitHub, otherwise any available token."""
 
     http: httpx.AsyncClient
     environment: Mapping[str, str]
@@ -29,7 +29,9 @@ class Accounts:
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
     async def sender_for(self, owner: Owner, commit: Commit) -> Sender | None:
-        """The way to report a commit; None if its repository is not one of `owner`. Raises UserError."""
+        """Return the sender for a commit, or None if `owner` does not own its repository. Raise UserError on
+        failure.
+        """
         name = commit.repository.partition("/")[0].lower()
         if (commit.host, name) != (owner.host.name, owner.name.lower()):
             return None
@@ -38,7 +40,7 @@ class Accounts:
             return CheckRuns(self._api(host, await self.app.token_for(commit.repository, host, self.http)))
         token = await find_token(host, self.environment)
         if token is None:
-            hint = f"set {token_variables(host)[-1]} for the daemon"
+            hint = f"set {token_variables(host)[-1]} in the daemon's environment"
             raise ApiError(f"no token for {host.name}", hint, Answer(401, host.api))
         return Statuses(self._api(host, token))
 
@@ -48,6 +50,6 @@ class Accounts:
         return self._hosts[host.name]
 
     def _api(self, host: Host, token: Token) -> GitHubApi:
-        """The API for a token, which remembers answers and limits. Tokens of Apps change every hour."""
+        """Return the client for a token, reusing its response cache and rate limits. App tokens change every hour."""
         key = host.name, token.digest
         return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http))

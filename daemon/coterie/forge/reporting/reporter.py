@@ -1,4 +1,4 @@
-"""Reports runs as they go on. One member does it for all, and repeats what fails until the service takes it."""
+"""Reporting of run progress. One member reports for the whole coterie and retries until the forge accepts."""
 
 import os
 from collections.abc import Awaitable, Callable, Mapping
@@ -30,31 +30,31 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.runs import RunQueries
 
 PAUSE_S: Final = 2.0
-"""Between two reports on a run, so that a burst of changes is one."""
+"""The delay between two reports on a run, which coalesces bursts of changes."""
 RETRY_S: Final = 30.0
-"""Before the first repetition of a report that failed; doubled before each further one."""
+"""The delay before the first retry of a failed report. It doubles with each further retry."""
 RETRY_S_MAX: Final = 3600.0
 RECENT_MS: Final = 24 * 3600 * 1000
-"""The age up to which runs are reported: also the end of all repetitions."""
+"""The maximum age of a run that is reported. Retries also stop at this age."""
 
 log = structlog.get_logger(__name__)
 
 
 class ShownRuns(Protocol):
-    """The runs of the coterie, as `Service` shows them."""
+    """The part of `Service` that provides views of runs."""
 
     def run(self, prefix: str) -> RunView:
-        """Describes a run."""
+        """Return the view of a run."""
         ...
 
     async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """The steps of its ended jobs."""
+        """Return the steps of the run's finished jobs."""
         ...
 
 
 @dataclass(slots=True)
 class Due:
-    """A run to report on, at `at`; `failed` counts the tries in a row that failed."""
+    """A report that is due at time `at`. `failures` counts consecutive failed attempts."""
 
     at: float
     failed: int = 0
@@ -62,9 +62,10 @@ class Due:
 
 @dataclass(slots=True)
 class Reporter:
-    """Reports the runs of pushed commits. `sender_for` returns None for repositories that are not reported to.
+    """The reporter for runs of pushed commits.
 
-    `duty` is the name of the duty to do so.
+    `get_sender` returns None for repositories that are not reported to. `duty` is the name of the singleton task that
+    ensures only one member reports.
     """
 
     queries: RunQueries
@@ -76,14 +77,14 @@ class Reporter:
     names: Callable[[], dict[str, str]]
     wall_ms: Callable[[], int] = unix_ms
     problems: dict[RunId, str] = field(default_factory=dict[RunId, str])
-    """The reasons why the last report of a run failed, for the runs that wait for another try."""
+    """The last error of each run whose report is waiting for a retry."""
     _due: dict[RunId, Due] = field(default_factory=dict[RunId, Due])
     _refusals: int = 0
     _repeated: set[RunId] = field(default_factory=set[RunId])
-    """Runs of which the last repetition is what counts for the commit."""
+    """Runs that have been rerun. Only the latest rerun is reported for a commit."""
 
     async def run(self) -> None:
-        """Reports while this machine holds the duty to, until cancelled."""
+        """Report whenever this machine holds the singleton task, until cancelled."""
         while True:
             async with self.duties.hold(self.duty):
                 with self.watch() as changes:
@@ -94,7 +95,7 @@ class Reporter:
             if self._refusals:
                 await trio.sleep(GIVE_WAY_S)
             self._refusals = 0
-            self.problems.clear()  # whoever has the duty now knows better
+            self.problems.clear()  # the next holder of the task reports its own errors
 
     async def _report_until_refused(self, changes: Watcher[RunId | None]) -> None:
         while self._refusals < REFUSALS_MAX:
@@ -128,7 +129,7 @@ class Reporter:
             self._due[id_] = Due(trio.current_time() + wait, due.failed + 1)
             self.problems[id_] = error.message
             self._refusals += is_for_others(error)
-            log.warning("a run could not be reported", run=id_, reason=error.message, retry_s=round(wait))
+            log.warning("cannot report run", run=id_, reason=error.message, retry_s=round(wait))
 
     def _note_repeated(self, id_: RunId) -> None:
         run = self.queries.get(id_)
@@ -138,31 +139,33 @@ class Reporter:
 
 @dataclass(frozen=True, slots=True)
 class ReportingSettings:
-    """`owners` as users write them; `app` where a GitHub App reports."""
+    """`owners` as written in the settings, and `app` if reports are sent as a GitHub App."""
 
     owners: tuple[str, ...]
     app: AppKey | None
 
 
 class CommitReporting:
-    """The part of the daemon that reports."""
+    """The daemon component that runs one reporter per owner."""
 
     def __init__(self, settings: ReportingSettings, peer: Peer, runs: ShownRuns, duties: Duties) -> None:
         self._settings, self._peer, self._runs, self._duties = settings, peer, runs, duties
         self._reporters: tuple[Reporter, ...] = ()
 
     async def run(self) -> None:
-        """Reports until cancelled; not at all where the proxy of this environment cannot be used."""
+        """Report until cancelled. Log a warning and return if the configured proxy is unusable."""
         try:
             async with http_client() as http:
                 await self._report_by(http)
         except UserError as error:
-            log.warning("no commits are reported", reason=error.message, hint=error.hint)
+            log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
 
     async def _report_by(self, http: httpx.AsyncClient) -> None:
-        """Each owner is a duty of its own, as members may name different ones."""
+        """Run the reporters. Each owner has a separate singleton task, because members may configure different
+        owners.
+        """
         accounts = Accounts(http, os.environ, self._settings.app)
-        owners = [read_owner(each, os.environ) for each in self._settings.owners]
+        owners = [read_owner(name, os.environ) for name in self._settings.owners]
         by_name = {str(owner).lower(): owner for owner in owners}
         self._reporters = tuple(self._reporter(owner, accounts) for owner in by_name.values())
         async with trio.open_nursery() as nursery:
@@ -182,5 +185,5 @@ class CommitReporting:
         )
 
     def problems(self) -> Mapping[str, str]:
-        """The reason why the last report of each run failed. It is repeated."""
-        return {str(run): why for each in self._reporters for run, why in each.problems.items()}
+        """Return the last error of each run whose report is waiting for a retry."""
+        return {str(run): reason for reporter in self._reporters for run, reason in reporter.problems.items()}

@@ -1,4 +1,4 @@
-"""Tells how the jobs of a run went in the words of GitHub: states, descriptions, annotations and markdown."""
+"""Conversion of job results to GitHub's commit states, descriptions, annotations and Markdown."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -16,11 +16,11 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.step_records import Annotation
 
 JOBS_MAX: Final = 20
-"""A run with more jobs is reported as a whole: GitHub takes 500 writes an hour."""
+"""A run with more jobs gets a single status, because GitHub allows only 500 writes per hour."""
 DESCRIPTION_CHARS_MAX: Final = 140
 CONTEXT_CHARS_MAX: Final = 200
 MARKDOWN_CHARS_MAX: Final = 60_000
-"""GitHub takes 65,536."""
+"""GitHub allows 65,536."""
 ANNOTATIONS_SHOWN_MAX: Final = 50
 _PUSH: Final = re.compile(r"push/.*/([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
 
@@ -35,7 +35,7 @@ STATES: Final[Mapping[str, Outcome]] = {
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """A commit and the workflow that ran for it. `repository` is owner/name."""
+    """A commit and the workflow that ran for it. `repository` has the form owner/name."""
 
     host: str
     repository: str
@@ -44,13 +44,13 @@ class Commit:
 
     @property
     def file(self) -> str:
-        """The name of the workflow's file. Its title may be another for each run."""
+        """The workflow's file name. Unlike its title, this is the same for every run."""
         return self.workflow.rpartition("/")[2]
 
 
 @dataclass(frozen=True, slots=True)
 class JobState:
-    """The state of one job, or of a whole run with many jobs: then `job` is None."""
+    """The commit status of one job. If `job` is None, it covers a whole run that has too many jobs."""
 
     context: str
     state: Outcome
@@ -59,38 +59,38 @@ class JobState:
 
 
 def commit_of(run: Run, runs: RunQueries) -> Commit | None:
-    """The commit whose push started a run, or the run that it repeats; None for all others."""
-    first = runs.original(run)
-    if first.submission is None or (occasion := first.submission.op.occasion) is None:
+    """Return the commit whose push triggered the run (or the original of a rerun), or None if no push did."""
+    original = runs.original(run)
+    if original.submission is None or (trigger_key := original.submission.op.occasion) is None:
         return None
-    facts, pushed = first.submission.op.facts, _PUSH.fullmatch(occasion.key)
+    facts, push_match = original.submission.op.facts, _PUSH.fullmatch(trigger_key.key)
     host, _, repository = (facts.repository if facts else "").partition("/")
-    if not pushed or repository.count("/") != 1:
+    if not push_match or repository.count("/") != 1:
         return None
-    return Commit(host, repository, pushed[1], occasion.workflow)
+    return Commit(host, repository, push_match[1], trigger_key.workflow)
 
 
 def reports_of(run: RunView, commit: Commit, names: Mapping[str, str]) -> tuple[JobState, ...]:
-    """The reports on a run; `names` are those of the peers."""
+    """Return the commit statuses for a run. `names` maps peer IDs to member names."""
     if len(run.jobs) <= JOBS_MAX:
         return tuple(_report_on_job(commit, job, names) for job in run.jobs)
-    ended = sum(1 for job in run.jobs if job.status in STATES)
-    told = f"{ended} of {len(run.jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
-    return (JobState(_context(commit, ""), STATES.get(run.status, "pending"), told),)
+    finished = sum(1 for job in run.jobs if job.status in STATES)
+    description = f"{finished} of {len(run.jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
+    return (JobState(_context(commit, ""), STATES.get(run.status, "pending"), description),)
 
 
 def _report_on_job(commit: Commit, job: JobView, names: Mapping[str, str]) -> JobState:
-    on = f" on {names.get(job.peer, job.peer)}" if job.peer else ""
-    # The reason why a job is queued changes again and again, and each change would be a request.
-    is_told = job.reason and (job.status in STATES or job.approvers)
-    told = f"{job.status}{_duration(job)}{on}" + (f": {job.reason}" if is_told else "")
+    location = f" on {names.get(job.peer, job.peer)}" if job.peer else ""
+    # Omit the reason of a queued job: it changes often, and each change would cost a request.
+    include_reason = job.reason and (job.status in STATES or job.approvers)
+    description = f"{job.status}{_duration(job)}{location}" + (f": {job.reason}" if include_reason else "")
     return JobState(
-        _context(commit, job.id), STATES.get(job.status, "pending"), one_line(told, DESCRIPTION_CHARS_MAX), job
+        _context(commit, job.id), STATES.get(job.status, "pending"), one_line(description, DESCRIPTION_CHARS_MAX), job
     )
 
 
 def _context(commit: Commit, job: str) -> str:
-    """The name of a check. It stays the same from commit to commit, so that rules for branches can ask for it."""
+    """Return the name of a check. It is stable across commits so that branch protection rules can require it."""
     return one_line(f"coterie: {commit.file}{f' / {job}' if job else ''}", CONTEXT_CHARS_MAX)
 
 
@@ -102,31 +102,31 @@ def _duration(job: JobView) -> str:
 
 
 def annotations_in(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:
-    """The annotations of all steps, errors first."""
-    found = (annotation for job in steps for step in job.steps for annotation in step.annotations)
-    return tuple(sorted(found, key=lambda each: ("error", "warning", "notice").index(each.level)))
+    """Return the annotations of all steps, errors first."""
+    annotations = (annotation for job in steps for step in job.steps for annotation in step.annotations)
+    return tuple(sorted(annotations, key=lambda item: ("error", "warning", "notice").index(item.level)))
 
 
 def summary_of(run: RunView, steps: Iterable[JobStepsView], commit: Commit, host: Host) -> str:
-    """A table of the jobs, and their annotations with links to the lines, as markdown."""
+    """Return a Markdown table of the jobs, followed by their annotations with links to the source lines."""
     rows = [f"| {_cell(job.id)} | {job.status} | {_cell(job.reason)} |" for job in run.jobs]
-    lines = ["| job | result | why |", "|---|---|---|", *rows, ""]
-    found = annotations_in(steps)
-    for annotation in found[:ANNOTATIONS_SHOWN_MAX]:
-        where = _place(annotation, commit, host) if annotation.file else ""
+    lines = ["| job | result | reason |", "|---|---|---|", *rows, ""]
+    annotations = annotations_in(steps)
+    for annotation in annotations[:ANNOTATIONS_SHOWN_MAX]:
+        location = _place(annotation, commit, host) if annotation.file else ""
         title = f" {_code(annotation.title)}" if annotation.title.strip() else ""
-        lines += [f"**{annotation.level}**{where}{title}", "", *_quoted(annotation.message), ""]
-    if len(found) > ANNOTATIONS_SHOWN_MAX:
-        lines += [f"… and {len(found) - ANNOTATIONS_SHOWN_MAX} more annotations", ""]
-    lines.append(f"The whole log: `coterie logs {run.run[:RUN_CHARS_SHOWN]}`")
+        lines += [f"**{annotation.level}**{location}{title}", "", *_quoted(annotation.message), ""]
+    if len(annotations) > ANNOTATIONS_SHOWN_MAX:
+        lines += [f"… and {len(annotations) - ANNOTATIONS_SHOWN_MAX} more annotations", ""]
+    lines.append(f"Full log: `coterie logs {run.run[:RUN_CHARS_SHOWN]}`")
     return _cut("\n".join(lines))
 
 
 def _place(annotation: Annotation, commit: Commit, host: Host) -> str:
-    """A link to the line in this commit."""
-    folder = "blob" if host.kind == "github" else "src/commit"
+    """Return a Markdown link to the annotated line in this commit."""
+    route = "blob" if host.kind == "github" else "src/commit"
     line = f"#L{annotation.line}" if annotation.line else ""
-    url = f"{host.web}/{commit.repository}/{folder}/{commit.sha}/{quote(annotation.file)}{line}"
+    url = f"{host.web}/{commit.repository}/{route}/{commit.sha}/{quote(annotation.file)}{line}"
     return f" [{_code(annotation.file)}{f':{annotation.line}' if annotation.line else ''}]({url})"
 
 
@@ -135,14 +135,14 @@ def _cell(text: str) -> str:
 
 
 def _code(text: str) -> str:
-    """Text in which nothing is markup, and no name is notified."""
+    """Format text as inline code, so that it is not interpreted as markup or @mentions."""
     return f"`{' '.join(text.replace('`', chr(39)).split())}`" if text.strip() else ""
 
 
 def _cut(text: str) -> str:
     if len(text) <= MARKDOWN_CHARS_MAX:
         return text
-    return f"{text[:MARKDOWN_CHARS_MAX].rpartition(chr(10))[0]}\n```\n… the rest is in the log"
+    return f"{text[:MARKDOWN_CHARS_MAX].rpartition(chr(10))[0]}\n```\n… truncated; see the log"
 
 
 def _quoted(text: str) -> list[str]:

@@ -1,6 +1,6 @@
-"""Sends reports as commit statuses, which any token may write, or as checks, which GitHub lets only its Apps write.
+"""Senders for commit statuses, which any token can write, and check runs, which only GitHub Apps can write.
 
-Both first read what the service has, so that nothing is sent twice, also after another member has taken over.
+Both read the current state from the forge first, so nothing is sent twice, even after another member takes over.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,9 +17,9 @@ from coterie.forge.reporting.reports import Commit, JobState, annotations_in, su
 from coterie_protocols.scheduling.step_records import Annotation
 
 CHECK_ANNOTATIONS_MAX: Final = 50
-"""GitHub takes no more in one request."""
+"""GitHub's limit per request."""
 MARK: Final = "<!-- coterie: {} -->"
-"""Begins the comment with the summary of a workflow, by which it is found again."""
+"""The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
 _CONCLUSIONS: Final = {"success": "success", "skipped": "skipped", "failure": "failure", "cancelled": "cancelled"}
 
@@ -28,7 +28,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """All there is to say about a run. `steps` are those of the jobs that have ended."""
+    """The data to report for a run. `steps` covers only finished jobs."""
 
     run: RunView
     commit: Commit
@@ -37,119 +37,136 @@ class Finding:
 
 
 class Sender(Protocol):
-    """A way to report."""
+    """A method of publishing reports on a forge."""
 
-    async def send(self, finding: Finding) -> None:
-        """Brings what the service shows up to date. Raises ApiError."""
+    async def send(self, run_report: Finding) -> None:
+        """Update the forge to match the report. Raise ApiError on failure."""
         ...
 
 
 @dataclass(slots=True)
 class Statuses:
-    """Commit statuses; what fails or warns is explained in a comment on the commit, to which they link."""
+    """A sender of commit statuses. The statuses link to a commit comment that explains failures and warnings."""
 
     api: GitHubApi
 
-    async def send(self, finding: Finding) -> None:
-        """Sends the statuses that differ from what the commit has."""
-        commit = finding.commit
-        place = f"/repos/{commit.repository}/commits/{commit.sha}/statuses"
-        known = dict(reversed(await self.api.listed(place, _status)))  # the newest stand first, and count
-        changed = [each for each in finding.reports if known.get(each.context) != (each.state, each.description)]
+    async def send(self, run_report: Finding) -> None:
+        """Send the statuses that differ from the commit's current ones."""
+        commit = run_report.commit
+        path = f"/repos/{commit.repository}/commits/{commit.sha}/statuses"
+        current = dict(reversed(await self.api.listed(path, _status)))  # the list is newest first, and the newest wins
+        changed = [
+            job_report
+            for job_report in run_report.reports
+            if current.get(job_report.context) != (job_report.state, job_report.description)
+        ]
         if not changed:
             return
-        url = await self._explained(finding)
+        url = await self._explained(run_report)
         for report in changed:
             body = {"state": report.state, "context": report.context, "description": report.description}
             if url:
                 body["target_url"] = url
             await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
 
-    async def _explained(self, finding: Finding) -> str:
-        """The address of the comment with the summary; empty where there is nothing to explain, or no comment."""
-        is_over = finding.run.ended_at is not None
-        if self.api.host.kind != "github" or not is_over:
+    async def _explained(self, run_report: Finding) -> str:
+        """Create or update the summary comment. Return its URL, or an empty string if it is unnecessary or
+        forbidden.
+        """
+        is_finished = run_report.run.ended_at is not None
+        if self.api.host.kind != "github" or not is_finished:
             return ""
-        if finding.run.status == "success" and not annotations_in(finding.steps):
+        if run_report.run.status == "success" and not annotations_in(run_report.steps):
             return ""
-        commit, mark = finding.commit, MARK.format(finding.commit.workflow.replace("--", ""))
-        body = {"body": f"{mark}\n{summary_of(finding.run, finding.steps, commit, self.api.host)}"}
+        commit, marker = run_report.commit, MARK.format(run_report.commit.workflow.replace("--", ""))
+        body = {"body": f"{marker}\n{summary_of(run_report.run, run_report.steps, commit, self.api.host)}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
         try:
-            found = await self.api.listed(comments, lambda each: (each["body"].startswith(mark), int(each["id"])))
-            known = next((id_ for is_ours, id_ in found if is_ours), None)
-            if known is None:
-                answer = await self.api.send("POST", comments, body)
+            candidates = await self.api.listed(
+                comments, lambda comment: (comment["body"].startswith(marker), int(comment["id"]))
+            )
+            comment_id = next((id_ for is_ours, id_ in candidates if is_ours), None)
+            if comment_id is None:
+                response = await self.api.send("POST", comments, body)
             else:
-                answer = await self.api.send("PATCH", f"/repos/{commit.repository}/comments/{known}", body)
-            with answer.read() as made:
-                return str(made["html_url"])
+                response = await self.api.send("PATCH", f"/repos/{commit.repository}/comments/{comment_id}", body)
+            with response.read() as saved_comment:
+                return str(saved_comment["html_url"])
         except ApiError as error:
             if error.status not in (403, 404):
                 raise
-            log.info("no comment explains the statuses", repository=commit.repository, reason=error.message)
+            log.info(
+                "cannot write the summary comment for commit statuses",
+                repository=commit.repository,
+                reason=error.message,
+            )
             return ""
 
 
 @dataclass(slots=True)
 class CheckRuns:
-    """Check runs, with annotations on their lines. `api` has a token of the GitHub App."""
+    """A sender of check runs with line annotations. `api` must use a GitHub App token."""
 
     api: GitHubApi
 
-    async def send(self, finding: Finding) -> None:
-        """Creates or updates the check runs that differ from what the commit has."""
-        commit = finding.commit
-        place = f"/repos/{commit.repository}/commits/{commit.sha}/check-runs"
-        found = await self.api.listed(place, lambda each: (each["name"], (int(each["id"]), each)), "check_runs")
-        known = dict(reversed(found))
-        for report in finding.reports:
-            body = self._check(finding, report)
-            if report.context not in known:
+    async def send(self, run_report: Finding) -> None:
+        """Create or update the check runs that differ from the commit's current ones."""
+        commit = run_report.commit
+        path = f"/repos/{commit.repository}/commits/{commit.sha}/check-runs"
+        check_runs = await self.api.listed(
+            path, lambda check_run: (check_run["name"], (int(check_run["id"]), check_run)), "check_runs"
+        )
+        existing = dict(reversed(check_runs))
+        for report in run_report.reports:
+            body = self._check(run_report, report)
+            if report.context not in existing:
                 body["head_sha"] = commit.sha
                 await self._write("POST", f"/repos/{commit.repository}/check-runs", body)
                 continue
-            id_, before = known[report.context]
-            if any(before.get(key) != body.get(key) for key in ("status", "conclusion", "external_id")):
+            id_, previous = existing[report.context]
+            if any(previous.get(key) != body.get(key) for key in ("status", "conclusion", "external_id")):
                 await self._write("PATCH", f"/repos/{commit.repository}/check-runs/{id_}", body)
 
-    def _check(self, finding: Finding, report: JobState) -> dict[str, Any]:
-        run, job = finding.run, report.job
+    def _check(self, run_report: Finding, report: JobState) -> dict[str, Any]:
+        run, job = run_report.run, report.job
         status = job.status if job else run.status
-        steps = [each for each in finding.steps if job is None or each.id == job.id]
+        steps = [item for item in run_report.steps if job is None or item.id == job.id]
         body: dict[str, Any] = {
             "name": report.context,
             "external_id": f"{run.run}/{job.id if job else ''}"[:200],
             "status": {"waiting": "queued", "queued": "queued", "running": "in_progress"}.get(status, "completed"),
             "output": {
                 "title": report.description or status,
-                "summary": summary_of(run, steps, finding.commit, self.api.host),
-                "annotations": [_annotation(each) for each in annotations_in(steps) if each.file and each.line],
+                "summary": summary_of(run, steps, run_report.commit, self.api.host),
+                "annotations": [_annotation(item) for item in annotations_in(steps) if item.file and item.line],
             },
         }
         if body["status"] == "completed":
             body["conclusion"] = _CONCLUSIONS[status]
-        shown = job or run
+        subject = job or run
         started = job.started_at if job else run.submitted_at
         if started:
             body["started_at"] = started
-        if body["status"] == "completed" and shown.ended_at:
-            body["completed_at"] = shown.ended_at
+        if body["status"] == "completed" and subject.ended_at:
+            body["completed_at"] = subject.ended_at
         return body
 
     async def _write(self, method: str, path: str, body: Mapping[str, Any]) -> None:
-        """Writes one check run; its annotations go in as many requests as they need."""
-        rest = iter(body["output"]["annotations"])
-        first = {**body, "output": {**body["output"], "annotations": list(islice(rest, CHECK_ANNOTATIONS_MAX))}}
-        with (await self.api.send(method, path, first)).read() as written:
-            place = path if method == "PATCH" else f"{path}/{written['id']}"
-        while more := list(islice(rest, CHECK_ANNOTATIONS_MAX)):
-            output = {**body["output"], "annotations": more}
-            await self.api.send("PATCH", place, {"output": output})
+        """Write one check run, splitting its annotations across as many requests as needed."""
+        remaining = iter(body["output"]["annotations"])
+        first_body = {
+            **body,
+            "output": {**body["output"], "annotations": list(islice(remaining, CHECK_ANNOTATIONS_MAX))},
+        }
+        with (await self.api.send(method, path, first_body)).read() as written:
+            check_run_path = path if method == "PATCH" else f"{path}/{written['id']}"
+        while batch := list(islice(remaining, CHECK_ANNOTATIONS_MAX)):
+            output = {**body["output"], "annotations": batch}
+            await self.api.send("PATCH", check_run_path, {"output": output})
 
 
 def _status(status: Mapping[str, Any]) -> tuple[str, tuple[str, str]]:
-    """The context of a commit status, and what it says there."""
+    """Return the context of a commit status, with its state and description."""
     return status["context"], (status.get("state") or status["status"], status["description"] or "")
 
 

@@ -1,1 +1,3 @@
-"""Watches git directories, and starts workflows for what is pushed to them. Runs no program that they configure."""
+"""Polling of local Git repositories to start workflows on push. Programs named in a repository's Git configuration are
+never run.
+"""

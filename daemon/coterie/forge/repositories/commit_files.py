@@ -1,4 +1,4 @@
-"""The files of exactly one commit: never of the work tree, which may hold anything."""
+"""Access to the files of one commit. The working tree is never read, since it may contain anything."""
 
 import tempfile
 from collections.abc import Sequence
@@ -18,55 +18,64 @@ from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
 WORKFLOWS: str = ".github/workflows"
 WORKFLOWS_MAX: int = 500
 UTF8_BYTES_MAX: int = 4
-"""A character has no more."""
+"""The maximum size of one character in UTF-8."""
 
 log = structlog.get_logger(__name__)
 
 
 async def pack_commit(
-    repository: Repository, commit: str, ref: str, out: Path, folders: Sequence[str] = (WORKFLOWS,)
+    repository: Repository, commit: str, ref: str, out: Path, workflow_dirs: Sequence[str] = (WORKFLOWS,)
 ) -> None:
-    """Writes the tree of a commit on `ref` to the tar file `out`, as a checkout without filters would be.
+    """Write the tree of a commit on `ref` to the tar file `out`, like a checkout without filters.
 
-    Raises UserError.
+    Raise UserError on failure.
     """
-    with tempfile.TemporaryDirectory(prefix="commit-", dir=out.parent) as folder:
-        tree = Path(folder) / "tree"
+    with tempfile.TemporaryDirectory(prefix="commit-", dir=out.parent) as temp_dir:
+        tree = Path(temp_dir) / "tree"
         tree.mkdir()
-        index = {"GIT_INDEX_FILE": str(Path(folder) / "index")}
+        index = {"GIT_INDEX_FILE": str(Path(temp_dir) / "index")}
         await repository.ask(f"--work-tree={tree}", "read-tree", commit, environ=index)
         await repository.ask(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
-        texts = (await workflow_files(repository, commit, folders)).values()
+        workflow_texts = (await workflow_files(repository, commit, workflow_dirs)).values()
         with git_view(repository.git_dir, await repository.origin()) as view:
-            await trio.to_thread.run_sync(append_history, out, view, wants_all(texts), commit, ref)
+            await trio.to_thread.run_sync(append_history, out, view, wants_all(workflow_texts), commit, ref)
         await trio.to_thread.run_sync(partial(pack_folder, tree, out, mode="a"))
 
 
-async def workflow_files(repository: Repository, commit: str, folders: Sequence[str] = (WORKFLOWS,)) -> dict[str, str]:
-    """The text of each workflow file of a commit, by its path; of a symlink it is the target, which nobody follows.
+async def workflow_files(
+    repository: Repository, commit: str, workflow_dirs: Sequence[str] = (WORKFLOWS,)
+) -> dict[str, str]:
+    """Return the text of each workflow file in a commit, by path. A symlink yields its target and is not followed.
 
-    They are those of the first of the folders that there is. Those that are too long are left out, as the log says.
-    Raises Unreadable.
+    Only the first existing directory of `workflow_dirs` is read. Files that are too long are logged and skipped. Raise
+    GitReadError on failure.
     """
-    listed = await repository.ask("ls-tree", "-z", "-l", commit, *(f"{folder}/" for folder in folders))
-    entries = [_entry(line) for line in listed.split("\0") if line]
-    first = next((each for each in folders if any(path.startswith(f"{each}/") for path, _, _ in entries)), "")
-    found = [entry for entry in entries if entry[0].startswith(f"{first}/") and entry[0].endswith((".yml", ".yaml"))]
-    if len(found) > WORKFLOWS_MAX:
-        raise UserError(f"{commit} has {len(found)} workflows; the limit is {WORKFLOWS_MAX}", "remove old ones")
-    texts: dict[str, str] = {}
-    for path, blob, size_bytes in found:
+    listing = await repository.ask("ls-tree", "-z", "-l", commit, *(f"{directory}/" for directory in workflow_dirs))
+    entries = [_entry(line) for line in listing.split("\0") if line]
+    workflow_dir = next(
+        (candidate for candidate in workflow_dirs if any(path.startswith(f"{candidate}/") for path, _, _ in entries)),
+        "",
+    )
+    workflows = [
+        entry for entry in entries if entry[0].startswith(f"{workflow_dir}/") and entry[0].endswith((".yml", ".yaml"))
+    ]
+    if len(workflows) > WORKFLOWS_MAX:
+        raise UserError(
+            f"{commit} has {len(workflows)} workflows; the limit is {WORKFLOWS_MAX}", "remove unused workflows"
+        )
+    text_by_path: dict[str, str] = {}
+    for path, blob, size_bytes in workflows:
         is_short = size_bytes <= TEXT_CHARS_MAX * UTF8_BYTES_MAX
         text = await repository.ask("cat-file", "blob", blob) if is_short else None
         if text is None or len(text) > TEXT_CHARS_MAX:
             log.warning("workflow too long", workflow=path, commit=commit, bytes=size_bytes, chars_max=TEXT_CHARS_MAX)
         else:
-            texts[path] = text
-    return texts
+            text_by_path[path] = text
+    return text_by_path
 
 
 def _entry(line: str) -> tuple[str, str, int]:
-    """Path, id and size of what `git ls-tree -l` lists as `mode type id size<tab>path`."""
-    facts, _, path = line.partition("\t")
-    _, _, id_, size = facts.split()
+    """Parse a `git ls-tree -l` line (`mode type id size<tab>path`) into path, ID and size."""
+    metadata, _, path = line.partition("\t")
+    _, _, id_, size = metadata.split()
     return path, id_, int(size)

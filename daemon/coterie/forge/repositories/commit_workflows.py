@@ -1,4 +1,4 @@
-"""The workflows in a commit of a repository: starts those that a push is for, registers those of the default branch."""
+"""The workflows in a commit: starting those that match a push, and registering those on the default branch."""
 
 import hashlib
 import secrets
@@ -27,22 +27,24 @@ from coterie_protocols.workflow.plan import triggers_in
 from coterie_protocols.workflow.trigger_filters import decide, text_at
 
 FROM_COMMIT: Final = frozenset({"push", "pull_request", "pull_request_target", "workflow_call"})
-"""Events whose workflows are never taken from the default branch alone."""
+"""Events that do not take their workflows from the default branch, and so need no registration."""
 PASSING: Final = (TryLater, DiskFailed, Unreadable)
-"""Errors that may be gone at the next look; others are the workflow's own."""
+"""Errors that may not recur on the next poll. Any other error is caused by the workflow itself."""
 NAME_CHARS_MAX: Final = 200
 KEPT_CHARS: Final = NAME_CHARS_MAX // 2 - 17
-"""The beginning that is kept of a name which is too long."""
+"""The number of leading characters that are retained when a name is shortened."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class CommitWorkflows:
-    """`name` is the repository's; values may be bound to its `bound_names`; `folder` is where commits are packed.
+    """The workflows of the repository `name`.
 
-    Workflows lie in the first of the `folders`, and only those run whose text is `wanted`. The coterie calls the
-    repository `known_as`, or else by its name. With `shared`, other members may register its workflows anew.
+    Secrets and variables may be bound to `bound_names`. Commits are archived in `staging_dir`. Workflows are read from
+    the first existing directory of `workflow_dirs`, and run only if `is_enabled` accepts their text. The coterie
+    identifies the repository by `canonical_name`, or by `name` if that is empty. If `shared` is true, other members may
+    register its workflows again.
     """
 
     repository: Repository
@@ -59,9 +61,9 @@ class CommitWorkflows:
     _packed: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
 
     async def push(self, push: Push) -> None:
-        """Starts each workflow of the pushed commit that lets the push through.
+        """Start each workflow in the pushed commit whose filters match the push.
 
-        Raises PASSING; a workflow that cannot be planned is told in the log and holds up no other.
+        Raise one of TRANSIENT_ERRORS on a temporary failure. A workflow that cannot be planned is logged and skipped.
         """
         files = await workflow_files(self.repository, push.after, self.folders)
         for path, text in files.items():
@@ -80,16 +82,18 @@ class CommitWorkflows:
     async def _start(self, path: str, files: Mapping[str, str], push: Push) -> None:
         git = self._facts(push.after, push.ref, text_at(push.payload, "head_commit", "author", "name"))
         request = self._request(path, files, "push", push.payload, git)
-        occasion = Occasion(self.name_of(path), f"push/{short(push.ref)}/{push.after}")
-        await self.registered.submit(request, await self._source(push.after, push.ref), occasion)
+        trigger_key = Occasion(self.name_of(path), f"push/{short(push.ref)}/{push.after}")
+        await self.registered.submit(request, await self._source(push.after, push.ref), trigger_key)
 
     def name_of(self, path: str) -> str:
-        """The name of a workflow of this repository in the coterie."""
+        """Return the coterie-wide name of a workflow in this repository."""
         return short(f"{self.known_as or self.name}:{path}")
 
     async def register(self, commit: str) -> None:
-        """Registers what is not started by pushes from `commit`, the newest of the default branch, and takes off what
-        is no longer there."""
+        """Register the workflows in `commit` that have triggers outside COMMIT_EVENTS, and unregister the removed ones.
+
+        `commit` is the head of the default branch.
+        """
         author = text_at(await read_commit(self.repository, commit), "author", "name")
         ref = BRANCH + self.default_branch
         git = self._facts(commit, ref, author)
@@ -134,9 +138,9 @@ class CommitWorkflows:
         )
 
     async def _source(self, commit: str, ref: str) -> Cid:
-        """The blob with the files of a commit."""
-        known = self._packed.get((commit, ref))
-        if known is None or not self.blobs.use(known):
+        """Return the CID of a blob that contains the commit's files."""
+        cached = self._packed.get((commit, ref))
+        if cached is None or not self.blobs.use(cached):
             path = self.folder / f"{secrets.token_hex(8)}.tar"
             try:
                 await pack_commit(self.repository, commit, ref, path, self.folders)
@@ -147,11 +151,11 @@ class CommitWorkflows:
 
 
 def short(name: str) -> str:
-    """A name that fits into an occasion; of long ones the end is a hash."""
+    """Shorten a name to fit in a trigger key, by replacing the end of a long name with a hash."""
     digest = hashlib.sha256(name.encode()).hexdigest()[:16]
     return name if len(name) <= NAME_CHARS_MAX // 2 else f"{name[:KEPT_CHARS]}~{digest}"
 
 
 def beginning(repository: str) -> str:
-    """The beginning of the names of all workflows of a repository."""
+    """Return the prefix that the names of all workflows of a repository share."""
     return f"{repository}:"[:KEPT_CHARS]

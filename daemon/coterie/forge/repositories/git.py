@@ -1,4 +1,4 @@
-"""Asks git about a repository, bare or not: what its configuration says, and without that what is in it."""
+"""Git queries on a bare or non-bare repository. Its content is read with its configuration disabled."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,52 +13,51 @@ GIT_S_MAX: Final = 60.0
 
 
 class Unreadable(UserError):
-    """Git refuses, is absent, or takes too long; the message has its own words."""
+    """Git failed, is not installed or timed out. The message contains Git's error output."""
 
     code = "repository-unreadable"
 
 
 @dataclass(frozen=True, slots=True)
 class Repository:
-    """A repository by its git directory (`.git`, or the folder itself where it is bare)."""
+    """A repository, identified by its Git directory (`.git`, or the repository itself if it is bare)."""
 
     git_dir: Path
 
     async def ask(self, *arguments: str, stdin: str = "", environ: Mapping[str, str] | None = None) -> str:
-        """Runs git without the repository's configuration, and returns its output. Raises Unreadable."""
+        """Run Git without the repository's configuration and return its output. Raise GitReadError on failure."""
         with git_view(self.git_dir) as view:
             return await _ask(f"--git-dir={view}", *arguments, stdin=stdin, environ={**OURS_ALONE, **(environ or {})})
 
     async def find(self, *arguments: str) -> str | None:
-        """The first line that git prints; None where it knows no answer."""
+        """Run Git and return the first line of its output, or None if it fails or prints nothing."""
         try:
             return (await self.ask(*arguments)).partition("\n")[0] or None
         except Unreadable:
             return None
 
     async def origin(self) -> str:
-        """The URL of its remote, as it is configured; empty without one."""
+        """Return the configured URL of the `origin` remote, or an empty string if there is none."""
         return await self._configured("config", "--get", "remote.origin.url")
 
     async def is_bare(self) -> bool:
-        """Has it no work tree?"""
         return await self._configured("rev-parse", "--is-bare-repository") == "true"
 
     async def _configured(self, *arguments: str) -> str:
-        """Runs a command that reads the configuration, and starts nothing that is named there."""
+        """Run a Git command that reads the configuration but does not start any program named in it."""
         try:
             return (await _ask(f"--git-dir={self.git_dir}", *arguments)).partition("\n")[0]
         except Unreadable:
             return ""
 
 
-async def open_repository(folder: Path) -> Repository:
-    """The repository to which `folder` belongs. Raises Unreadable."""
-    return Repository(Path((await _ask("-C", str(folder), "rev-parse", "--absolute-git-dir")).removesuffix("\n")))
+async def open_repository(directory: Path) -> Repository:
+    """Return the repository that contains `directory`. Raise GitReadError on failure."""
+    return Repository(Path((await _ask("-C", str(directory), "rev-parse", "--absolute-git-dir")).removesuffix("\n")))
 
 
 async def _ask(*arguments: str, stdin: str = "", environ: Mapping[str, str] | None = None) -> str:
     try:
         return await git(*arguments, timeout_s=GIT_S_MAX, env=environ, stdin=stdin)
     except GitFailed as error:
-        raise Unreadable(str(error).removeprefix("fatal: "), "try `git log` there") from None
+        raise Unreadable(str(error).removeprefix("fatal: "), "run `git log` in the repository to check it") from None

@@ -1,4 +1,4 @@
-"""Describes the pushes between two looks at a repository as GitHub does: `github.event` of a push.
+"""Detection of pushes between two polls of a repository, described in the format of GitHub's push event.
 
 Source: docs.github.com, "Webhook events and payloads", push; "Workflow syntax", git diff comparisons.
 """
@@ -16,17 +16,17 @@ from coterie_protocols.workflow.model import Json
 
 EMPTY_TREE: Final = "4b825dc642cb6eb9a060e54bf8d69288fbee4904"
 TAGS_AT_ONCE_MAX: Final = 3
-"""More tags at once start nothing: somebody fetched the history of a repository."""
+"""If more tags appear at once, they trigger nothing: the repository's history was probably fetched."""
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
 
 Refs = Mapping[str, str]
-"""Commits by ref."""
+"""Commit IDs by ref name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Push:
-    """A branch or tag that has another commit than before; `changed` is None where the paths are not known."""
+    """An update of a branch or tag. `changed` is None if the changed paths are unknown."""
 
     ref: str
     before: str
@@ -36,22 +36,25 @@ class Push:
 
 
 async def read_refs(repository: Repository) -> Refs:
-    """The commits of all branches and tags. Raises Unreadable, also where they are too many to watch."""
-    form = "%(refname)%00%(objectname)%00%(*objectname)"
-    listed = await repository.ask("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={form}", BRANCH, TAG)
-    refs = await trio.to_thread.run_sync(_refs_in, listed)  # it may take long
+    """Return the commits of all branches and tags. Raise GitReadError on failure or if there are too many to watch."""
+    ref_format = "%(refname)%00%(objectname)%00%(*objectname)"
+    listing = await repository.ask("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={ref_format}", BRANCH, TAG)
+    refs = await trio.to_thread.run_sync(_refs_in, listing)  # parsing can be slow
     if len(refs) > REFS_MAX:
-        raise Unreadable(f"it has more than {REFS_MAX} branches and tags", "delete old ones, or watch a clone of less")
+        raise Unreadable(
+            f"the repository has more than {REFS_MAX} branches and tags",
+            "delete old refs, or watch a clone that has fewer",
+        )
     return refs
 
 
-def _refs_in(listed: str) -> Refs:
-    refs = (line.split("\0") for line in listed.split("\n") if line)
+def _refs_in(listing: str) -> Refs:
+    refs = (line.split("\0") for line in listing.split("\n") if line)
     return {ref: peeled or object_ for ref, object_, peeled in refs if len(ref) <= PATH_CHARS_MAX}
 
 
 def moved(old: Refs, new: Refs) -> Iterator[str]:
-    """The refs that were pushed to; of those that are gone nothing is left to run."""
+    """Yield the refs that were created or updated. Deleted refs trigger nothing."""
     pushed = [ref for ref, commit in new.items() if old.get(ref) != commit]
     tags = [ref for ref in pushed if ref.startswith(TAG)]
     yield from (ref for ref in pushed if ref.startswith(BRANCH))
@@ -59,16 +62,22 @@ def moved(old: Refs, new: Refs) -> Iterator[str]:
 
 
 async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> Push:
-    """The push to `ref`. Raises Unreadable."""
+    """Describe the push to `ref`. Raise GitReadError on failure."""
     before, after = old.get(ref, NOTHING), new[ref]
     created = before == NOTHING or await repository.find("cat-file", "-t", before) is None
-    known = "\n".join(f"^{commit}" for commit in dict.fromkeys(old.values() if created else [before]))
-    # Some of what was there before may have been pruned since.
-    fresh = await repository.ask(
-        "rev-list", "--topo-order", "--ignore-missing", f"--max-count={COMMITS_MAX + 1}", after, "--stdin", stdin=known
+    excluded = "\n".join(f"^{commit}" for commit in dict.fromkeys(old.values() if created else [before]))
+    # Some of the old commits may have been pruned since the last poll.
+    new_commits = await repository.ask(
+        "rev-list",
+        "--topo-order",
+        "--ignore-missing",
+        f"--max-count={COMMITS_MAX + 1}",
+        after,
+        "--stdin",
+        stdin=excluded,
     )
-    commits = fresh.split()
-    told = [await read_commit(repository, commit) for commit in reversed(commits[:COMMITS_TOLD_MAX])]
+    commits = new_commits.split()
+    payload_commits = [await read_commit(repository, commit) for commit in reversed(commits[:COMMITS_TOLD_MAX])]
     forced = not created and await repository.find("rev-list", "--max-count=1", before, f"^{after}") is not None
     payload: dict[str, Json] = {
         "ref": ref,
@@ -78,7 +87,7 @@ async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> P
         "deleted": False,
         "forced": forced,
         "base_ref": None,
-        "commits": [*told],
+        "commits": [*payload_commits],
         "head_commit": await read_commit(repository, after),
     }
     changed = None if len(commits) > COMMITS_MAX else await _changed(repository, before, after, created, commits)
@@ -88,7 +97,9 @@ async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> P
 async def _changed(
     repository: Repository, before: str, after: str, created: bool, commits: list[str]
 ) -> tuple[str, ...]:
-    """The paths that differ between two commits; a new branch is compared with what its oldest commit grew from."""
+    """Return the paths that differ between two commits. A new branch is compared with its oldest new commit's
+    parent.
+    """
     if created:
         base = await repository.find("rev-parse", "--verify", "-q", f"{commits[-1]}^") if commits else after
         before = base or EMPTY_TREE
@@ -97,5 +108,5 @@ async def _changed(
 
 
 async def read_commit(repository: Repository, commit: str) -> dict[str, Json]:
-    """A commit as payloads name it."""
+    """Return a commit in the format of event payloads."""
     return commit_in(await repository.ask("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--"))

@@ -1,4 +1,4 @@
-"""Keeps the list of watched git directories in a file, with their branches and tags at the last look."""
+"""The persistent list of watched Git repositories, with their branches and tags as of the last poll."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -20,11 +20,10 @@ FORMAT: Final = "coterie.repositories/1"
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """A directory, what its repository is called, the patterns of the branches that count (none: all), and the commits
-    of its refs when it was last looked at.
+    """A watched directory, its repository name, its branch patterns (empty for all) and its refs at the last poll.
 
-    Secrets and variables may be bound to its `bound_names`. They are those of the day on which the user had it watched,
-    so that whoever can write to its configuration cannot make it another repository; release 0.1.0 noted none.
+    Secrets and variables may be bound to `bound_names`. These names are fixed when the watch is added, so that someone
+    who can edit the Git configuration cannot impersonate another repository. Release 0.1.0 did not store them.
     """
 
     directory: str
@@ -35,35 +34,36 @@ class Watched:
 
 
 class WatchList:
-    """The file, and its content in memory."""
+    """The watch list file and an in-memory copy of its content."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._watched = {each.directory: each for each in _read(path)}
+        self._watched = {entry.directory: entry for entry in _read(path)}
 
     def __iter__(self) -> Iterator[Watched]:
         return iter(tuple(self._watched.values()))
 
     def get(self, directory: str) -> Watched | None:
-        """The watched repository in that directory."""
         return self._watched.get(directory)
 
     def put(self, watched: Watched) -> None:
-        """Watches a directory, or notes what it was like; durable when this returns. Raises UserError."""
+        """Add or update an entry, and write it durably before returning. Raise UserError on failure."""
         if watched.directory not in self._watched and len(self._watched) >= WATCHED_MAX:
-            raise UserError(f"{WATCHED_MAX} repositories are watched already", "see: coterie repository unwatch")
+            raise UserError(
+                f"cannot watch more than {WATCHED_MAX} repositories", "remove one with `coterie repository unwatch`"
+            )
         self._save({**self._watched, watched.directory: watched})
 
     def remove(self, directory: str) -> bool:
-        """Watches it no longer; False if it was not watched."""
+        """Remove an entry. Return False if the directory was not watched."""
         if directory not in self._watched:
             return False
-        self._save({name: each for name, each in self._watched.items() if name != directory})
+        self._save({name: entry for name, entry in self._watched.items() if name != directory})
         return True
 
     def _save(self, watched: dict[str, Watched]) -> None:
-        listed = [{**asdict(each), "refs": dict(each.refs)} for each in watched.values()]
-        text = json.dumps({"format": FORMAT, "watched": listed}, ensure_ascii=True)
+        entries = [{**asdict(entry), "refs": dict(entry.refs)} for entry in watched.values()]
+        text = json.dumps({"format": FORMAT, "watched": entries}, ensure_ascii=True)
         write_file_durably(self._path, text.encode())
         self._watched = watched
 
@@ -71,21 +71,24 @@ class WatchList:
 def _read(path: Path) -> tuple[Watched, ...]:
     try:
         value: object = json.loads(path.read_bytes())
-        f = Fields(value, "watch list")
-        require_known_format(path, f.raw("format"), FORMAT)
-        return f.items("watched", WATCHED_MAX, _watched)
+        fields = Fields(value, "watch list")
+        require_known_format(path, fields.raw("format"), FORMAT)
+        return fields.items("watched", WATCHED_MAX, _watched)
     except FileNotFoundError:
         return ()
     except (ValueError, RecursionError, BadMessage) as error:
-        raise UserError(f"{path} is damaged: {error}", "remove it, and watch the repositories again") from None
+        raise UserError(
+            f"{path} is corrupt: {error}",
+            "delete the file and add the repositories again with `coterie repository watch`",
+        ) from None
 
 
 def _watched(value: object) -> Watched:
-    f = Fields(value, "watched repository")
+    fields = Fields(value, "watched repository")
     return Watched(
-        f.text("directory", PATH_CHARS_MAX),
-        f.text("repository", PATH_CHARS_MAX),
-        f.texts("branches", BRANCHES_MAX, PATH_CHARS_MAX),
-        f.text_map("refs", REFS_MAX, PATH_CHARS_MAX),
-        f.texts("bound_names", REPOSITORY_NAMES_MAX, PATH_CHARS_MAX),
+        fields.text("directory", PATH_CHARS_MAX),
+        fields.text("repository", PATH_CHARS_MAX),
+        fields.texts("branches", BRANCHES_MAX, PATH_CHARS_MAX),
+        fields.text_map("refs", REFS_MAX, PATH_CHARS_MAX),
+        fields.texts("bound_names", REPOSITORY_NAMES_MAX, PATH_CHARS_MAX),
     )

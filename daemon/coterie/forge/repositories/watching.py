@@ -1,8 +1,8 @@
-"""Looks at the watched git directories again and again: a new commit or tag starts the workflows of that commit.
+"""Polling of watched Git repositories. A new commit or tag starts the workflows in that commit.
 
-What a push starts is named by repository, ref and commit, so that it runs once in the coterie, however many machines
-watch a clone, and also when this daemon is killed in the middle. What starts by other events than pushes (schedules,
-dispatches, the ends of runs) is taken from the default branch and follows its changes, as on GitHub.
+The trigger key of a push consists of the repository, ref and commit. A push therefore runs once per coterie, even if
+several machines watch clones or this daemon is killed while handling it. As on GitHub, workflows for other events
+(schedules, dispatches, completed runs) come from the default branch and are updated when it changes.
 """
 
 import shutil
@@ -34,20 +34,20 @@ log = structlog.get_logger(__name__)
 
 
 class WatchedRepositories:
-    """The watched directories of this daemon. `folder` is for commits that are being packed."""
+    """The poller of this daemon's watched repositories. Commits are archived in `staging_dir`."""
 
     def __init__(
         self,
         watch_list: WatchList,
         registered: RegisteredWorkflows,
         blobs: Blobs,
-        folder: Path,
+        staging_dir: Path,
         interval_s: float,
     ) -> None:
         self._list = watch_list
         self._registered = registered
         self._blobs = blobs
-        self._folder = folder
+        self._folder = staging_dir
         self._interval_s = interval_s
         self._saving = trio.Lock()
         self._looked_at: dict[str, int] = {}
@@ -55,15 +55,15 @@ class WatchedRepositories:
         self._defaults: dict[str, str] = {}
 
     async def run(self) -> None:
-        """Looks at each directory every `interval_s` seconds, until cancelled."""
-        shutil.rmtree(self._folder, ignore_errors=True)  # what an earlier daemon was packing when it was killed
+        """Poll every directory each `interval_s` seconds until cancelled."""
+        shutil.rmtree(self._folder, ignore_errors=True)  # partial archives left by a killed daemon
         self._folder.mkdir(mode=0o700, parents=True)
         while True:
             await self.look_at_all()
             await trio.sleep(self._interval_s)
 
     async def look_at_all(self) -> None:
-        """Starts what was pushed to any directory since it was last looked at."""
+        """Poll every directory once and start workflows for new pushes."""
         limit = trio.CapacityLimiter(LOOKS_AT_ONCE)
         async with trio.open_nursery() as nursery:
             for watched in self._list:
@@ -77,12 +77,12 @@ class WatchedRepositories:
             except UserError as error:
                 problem = error.message
         if problem and self._problems.get(directory) != problem:
-            log.warning("a watched repository cannot be read", directory=directory, reason=problem)
+            log.warning("cannot read watched repository", directory=directory, reason=problem)
         self._problems[directory] = problem
         self._looked_at[directory] = unix_ms()
 
     async def _look(self, directory: str) -> None:
-        """Starts what was pushed since the last look, and only then notes that it was seen."""
+        """Start workflows for the pushes since the last poll, and only then record the refs as seen."""
         watched = self._list.get(directory)
         if watched is None:
             return
@@ -97,7 +97,7 @@ class WatchedRepositories:
         for ref in [ref for ref in moved(watched.refs, refs) if _counts(watched, ref)]:
             try:
                 await workflows.push(await read_push(repository, ref, watched.refs, refs))
-            except PASSING as error:  # it is looked at again, and the others are not held up
+            except PASSING as error:  # retry on the next poll, without blocking the other refs
                 problems[ref] = error
         head = refs.get(BRANCH + default)
         if head is not None and head != watched.refs.get(BRANCH + default):
@@ -106,7 +106,7 @@ class WatchedRepositories:
         unseen = {ref: watched.refs[ref] for ref in problems if ref in watched.refs}
         seen = {ref: commit for ref, commit in refs.items() if ref not in problems}
         async with self._saving:
-            if self._list.get(directory) == watched:  # it may have been taken off meanwhile
+            if self._list.get(directory) == watched:  # the directory may have been unwatched in the meantime
                 await trio.to_thread.run_sync(
                     self._list.put, replace(watched, refs=seen | unseen, bound_names=bound_names)
                 )
@@ -117,13 +117,13 @@ class WatchedRepositories:
         name, bound_names = watched.repository, watched.bound_names
         return CommitWorkflows(repository, name, bound_names, default, self._registered, self._blobs, self._folder)
 
-    # -- what the user wishes -------------------------------------------------------------------------------------
+    # -- user commands --
 
     async def watch(self, directory: str, name: str, branches: Sequence[str]) -> RepositoryView:
-        """Watches a directory from now on: what is there already starts nothing. Raises UserError."""
+        """Start watching a directory. Existing commits trigger nothing. Raise UserError on failure."""
         for pattern in branches:
             if problem := pattern_problem(pattern):
-                raise UserError(problem, "see the filter patterns of GitHub Actions")
+                raise UserError(problem, "see the GitHub Actions documentation on filter patterns")
         repository = await open_repository(Path(directory))
         refs = await read_refs(repository)
         default = await default_branch(repository, refs)
@@ -137,52 +137,56 @@ class WatchedRepositories:
         return self._view(watched)
 
     async def unwatch(self, directory: str) -> None:
-        """Watches it no longer, and takes off the workflows that were registered from it. Raises NotFound."""
+        """Stop watching a directory and unregister its workflows. Raise NotFound if it is not watched."""
         async with self._saving:
             watched = self._list.get(directory)
-            is_gone = await trio.to_thread.run_sync(self._list.remove, directory)
-        if watched is None or not is_gone:
-            raise NotFound(f"{directory} is not watched", "see: coterie repository list")
+            was_removed = await trio.to_thread.run_sync(self._list.remove, directory)
+        if watched is None or not was_removed:
+            raise NotFound(
+                f"{directory} is not watched", "run `coterie repository list` to see the watched directories"
+            )
         await self._registered.keep(f"{watched.repository}:", ())
 
     def watched(self) -> tuple[RepositoryView, ...]:
-        """The directories, and what became of the last look."""
-        return tuple(self._view(each) for each in self._list)
+        """Return the watched directories and the result of their last poll."""
+        return tuple(self._view(entry) for entry in self._list)
 
     def _view(self, watched: Watched) -> RepositoryView:
-        looked_at = self._looked_at.get(watched.directory)
+        polled_at = self._looked_at.get(watched.directory)
         return RepositoryView(
             directory=watched.directory,
             repository=watched.repository,
             branches=watched.branches,
             default_branch=self._defaults.get(watched.directory, ""),
             refs=len(watched.refs),
-            looked_at=None if looked_at is None else rfc3339(looked_at),
+            looked_at=None if polled_at is None else rfc3339(polled_at),
             problem=self._problems.get(watched.directory, ""),
             bound_names=watched.bound_names,
         )
 
 
 def _counts(watched: Watched, ref: str) -> bool:
-    """Tags always count, branches if a pattern lets them in."""
+    """Return whether a ref is a tag, or a branch that matches the entry's patterns."""
     if not ref.startswith(BRANCH) or not watched.branches:
         return True
     return included(watched.branches, ref.removeprefix(BRANCH)) is not None
 
 
 async def name_of(repository: Repository) -> str:
-    """`owner/name` of its origin; without one what its folder is called."""
+    """Return the `owner/name` of the origin remote, or the directory name if there is none."""
     if origin := repository_in(await repository.origin()):
         return origin
-    folder = repository.git_dir
-    return (folder.parent if folder.name == ".git" else folder).name.removesuffix(".git")
+    git_dir = repository.git_dir
+    return (git_dir.parent if git_dir.name == ".git" else git_dir).name.removesuffix(".git")
 
 
 async def default_branch(repository: Repository, refs: Refs) -> str:
-    """The branch that a new clone would have: of a bare repository its HEAD, of a clone that of its origin."""
+    """Return the branch that a new clone would check out: HEAD of a bare repository, or the origin's HEAD of a
+    clone.
+    """
     bare = await repository.is_bare()
     if not bare and (remote := await repository.find("symbolic-ref", "-q", "refs/remotes/origin/HEAD")):
         return remote.removeprefix("refs/remotes/origin/")
-    usual = () if bare else (name for name in _USUAL if BRANCH + name in refs)
+    candidates = () if bare else (name for name in _USUAL if BRANCH + name in refs)
     head = await repository.find("symbolic-ref", "-q", "HEAD") or ""
-    return next(iter(usual), head.removeprefix(BRANCH))
+    return next(iter(candidates), head.removeprefix(BRANCH))

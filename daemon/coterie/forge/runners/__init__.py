@@ -1,5 +1,5 @@
-"""Gives GitHub's own queue runners: what waits there, and how many runners there should be.
+"""Self-hosted runners for a forge's job queue, scaled to the number of waiting jobs.
 
-`fleet.py` decides, and does nothing else. Where a runner runs is not known here: see `Machines`
-in `ports.py`.
+`fleet.py` makes the scaling decisions and does no I/O. The `RunnerBackend` protocol in `ports.py` abstracts where
+runners run.
 """

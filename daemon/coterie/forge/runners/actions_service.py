@@ -1,6 +1,6 @@
-"""Speaks with the service behind GitHub Actions, which hands out jobs. Its address and its token come from the API.
+"""Client for the GitHub Actions service, which assigns jobs. Its URL and token are obtained from the REST API.
 
-Source: github.com/actions/scaleset, client.go. The protocol is a preview, and has no description.
+Source: github.com/actions/scaleset, client.go. The protocol is an undocumented preview.
 """
 
 import base64
@@ -17,27 +17,27 @@ from coterie.forge.runners.places import RunnerPlace
 
 API_VERSION: Final = "6.0-preview"
 RENEW_S: Final = 60.0
-"""A token is renewed so long before it ends."""
+"""How long before its expiry a token is renewed."""
 NEW_TOKEN_S: Final = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0)
-"""The pauses until a fresh registration token must be known everywhere."""
+"""The retry delays while a new registration token propagates to all of GitHub's servers."""
 REQUEST_S_MAX: Final = 30.0
 
 Params = Mapping[str, str | int]
 
 
 class ServiceRefused(ApiError):
-    """The service refused a request; `kind` is its name for the reason, such as AgentExistsException."""
+    """The service rejected a request. `kind` is its error type, such as AgentExistsException."""
 
-    def __init__(self, message: str, answer: Answer, kind: str = "") -> None:
-        super().__init__(message, "", answer)
+    def __init__(self, message: str, response: Answer, kind: str = "") -> None:
+        super().__init__(message, "", response)
         self.kind = kind
 
 
 class ActionsService:
-    """The service for one place. `wall_ms` gives Unix milliseconds, by which tokens end."""
+    """The Actions service for one runner scope. `wall_ms` returns Unix milliseconds, used to check token expiry."""
 
-    def __init__(self, place: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, wall_ms: Callable[[], int]) -> None:
-        self.place = place
+    def __init__(self, scope: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, wall_ms: Callable[[], int]) -> None:
+        self.place = scope
         self.api = api
         self._http = http
         self._wall_ms = wall_ms
@@ -49,7 +49,7 @@ class ActionsService:
     async def ask(
         self, method: str, path: str, body: object = None, params: Params | None = None, token: str = ""
     ) -> Answer:
-        """The answer to a request below the service's address. Raises ApiError."""
+        """Send a request to a path under the service URL. Raise ApiError on failure."""
         await self._connect()
         query = {"api-version": API_VERSION, **(params or {})}
         return await self.exchange(method, f"{self._url}/{path}", token or self._token, body, query)
@@ -64,28 +64,30 @@ class ActionsService:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = REQUEST_S_MAX,
     ) -> Answer:
-        """Sends a request with a token of the service, to an address that it gave. Raises ApiError."""
-        whole = httpx.URL(url).copy_merge_params(dict(params or {}))
-        sent = {"Authorization": f"Bearer {token}", "Content-Type": "application/json", **(headers or {})}
+        """Send a request to a URL that the service provided, with one of its tokens. Raise ApiError on failure."""
+        full_url = httpx.URL(url).copy_merge_params(dict(params or {}))
+        request_headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json", **(headers or {})}
         content = None if body is None else json.dumps(body).encode()
         try:
-            response = await self._http.request(method, whole, content=content, headers=sent, timeout=timeout_s)
+            http_response = await self._http.request(
+                method, full_url, content=content, headers=request_headers, timeout=timeout_s
+            )
         except httpx.HTTPError as error:
-            raise Unreachable(whole.host, error) from None
-        place = f"{whole.scheme}://{whole.host}{whole.path}"
-        answer = Answer(response.status_code, place, response.headers, response.content)
-        if answer.status >= 400:
-            raise _refused(answer)
-        return answer
+            raise Unreachable(full_url.host, error) from None
+        display_url = f"{full_url.scheme}://{full_url.host}{full_url.path}"
+        api_response = Answer(http_response.status_code, display_url, http_response.headers, http_response.content)
+        if api_response.status >= 400:
+            raise _refused(api_response)
+        return api_response
 
     async def _connect(self) -> None:
-        """Gets the service's address and a token, unless there is one that is good for a while."""
+        """Fetch the service URL and a token, unless the current token is valid for long enough."""
         async with self._connecting:
             if self._wall_ms() / 1000 < self._ends_at - RENEW_S:
                 return
             registration = await self.api.send("POST", f"{self.place.path}/actions/runners/registration-token")
-            found = await self._register(str(told(registration, "token")))
-            self._url, self._token = str(told(found, "url")).rstrip("/"), str(told(found, "token"))
+            response = await self._register(str(told(registration, "token")))
+            self._url, self._token = str(told(response, "url")).rstrip("/"), str(told(response, "token"))
             self._ends_at = _end_of(self._token, self._wall_ms() / 1000)
 
     async def _register(self, token: str) -> Answer:
@@ -99,29 +101,31 @@ class ActionsService:
                 if error.status not in (401, 403) or pause_s is None:
                     raise
             await trio.sleep(pause_s)
-        raise AssertionError("the last try returns or raises")
+        raise AssertionError("the last attempt returns or raises")
 
 
-def told(answer: Answer, key: str) -> Any:
-    """The value of a key that the answer must have. Raises ApiError."""
-    document = answer.json()
+def told(response: Answer, key: str) -> Any:
+    """Return a required field of a JSON response. Raise ApiError if it is missing."""
+    document = response.json()
     if not isinstance(document, dict) or key not in document:
-        raise ApiError(f"{answer.url} answered without {key!r}", "the service may have changed", answer)
+        raise ApiError(
+            f"the response from {response.url} has no {key!r} field", "GitHub may have changed the protocol", response
+        )
     return document[key]
 
 
-def _refused(answer: Answer) -> ServiceRefused:
-    """The error that an answer of 400 or more stands for."""
+def _refused(response: Answer) -> ServiceRefused:
+    """Return the error for a response with status 400 or above."""
     try:
-        kind = str(json.loads(answer.body).get("typeName", "")).partition(",")[0].rpartition(".")[2]
+        kind = str(json.loads(response.body).get("typeName", "")).partition(",")[0].rpartition(".")[2]
     except (ValueError, AttributeError):
         kind = ""
-    said = ": ".join(filter(None, (kind, message_of(answer))))
-    return ServiceRefused(f"{answer.url}: {answer.status} {said}".rstrip(), answer, kind)
+    detail = ": ".join(filter(None, (kind, message_of(response))))
+    return ServiceRefused(f"{response.url}: {response.status} {detail}".rstrip(), response, kind)
 
 
 def _end_of(token: str, now_s: float) -> float:
-    """The time at which a JSON Web Token ends; one that does not say it is asked for anew each time."""
+    """Return the expiry time of a JSON Web Token, or `now_s` if it has none, so that it is renewed on every use."""
     try:
         payload = token.split(".")[1]
         return float(json.loads(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4)))["exp"])

@@ -1,7 +1,7 @@
-"""The jobs that wait at a Gitea or Forgejo. They are asked for again and again: there is no queue to listen to.
+"""The job queue of Gitea and Forgejo. It is polled, because these forges have no message queue to listen to.
 
-Source: the API descriptions of Gitea 1.27 and Forgejo 15; Gitea registers runners by runner.v1.RunnerService, whose
-messages are in gitea.com/gitea/actions-proto-def.
+Source: the API descriptions of Gitea 1.27 and Forgejo 15. Gitea registers runners through runner.v1.RunnerService,
+whose messages are defined in gitea.com/gitea/actions-proto-def.
 """
 
 import json
@@ -23,40 +23,42 @@ from coterie.forge.runners.ports import Start
 POLL_S: Final = 5.0
 REGISTER: Final = "api/actions/runner.v1.RunnerService/Register"
 ON_HOST: Final = "host"
-"""The way in which these runners run a job: on the machine, and not in a container."""
+"""The label suffix that makes a runner execute jobs directly on the machine instead of in a container."""
 
 
 class ForgeQueue:
-    """The jobs of one place that ask for `label` alone. Names of our runners begin with `mark`."""
+    """The jobs in one scope whose only label is `label`. The names of its runners start with `name_prefix`."""
 
     tells_jobs = False
 
-    def __init__(self, place: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, label: str, mark: str) -> None:
-        self._place = place
+    def __init__(
+        self, scope: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, label: str, name_prefix: str
+    ) -> None:
+        self._place = scope
         self._api = api
         self._http = http
         self._label = label
-        self._mark = mark
-        self._runners = f"{place.path}/actions/runners"
+        self._mark = name_prefix
+        self._runners = f"{scope.path}/actions/runners"
         self._registers_by = ""
-        """The token of a place at Gitea, which is good until somebody resets it. It registers any number of runners."""
+        """Gitea's registration token for the scope. It registers any number of runners and is valid until reset."""
 
     @asynccontextmanager
     async def opened(self) -> AsyncGenerator[QueueNews]:
-        """Looks once. Others may do the same: runners are counted, so that none comes twice."""
+        """Poll once. Concurrent listeners are harmless: existing runners are counted, so none is duplicated."""
         yield await self._look()
 
     async def next(self, capacity: int) -> QueueNews | None:
-        """Looks again after a while. Nothing is assigned before a runner is there, so `capacity` need not be told."""
+        """Poll again after a delay. `capacity` is unused, because jobs are assigned only to existing runners."""
         await trio.sleep(POLL_S)
         return await self._look()
 
     async def _look(self) -> QueueNews:
-        busy = [each.name for each in await self.registered() if each.busy and each.name.startswith(self._mark)]
+        busy = [runner.name for runner in await self.registered() if runner.busy and runner.name.startswith(self._mark)]
         return QueueNews(await self._waiting() + len(busy), started=tuple(busy))
 
     async def _waiting(self) -> int:
-        """The jobs that no runner has, and that ours could take."""
+        """Count the unassigned jobs that this queue's runners could take."""
         if self._place.host.kind == "forgejo":
             with (await self._api.get(f"{self._runners}/jobs", {"labels": self._label})).read() as jobs:
                 return sum(self._fits(job.get("runs_on")) for job in jobs or () if job.get("status") == "waiting")
@@ -67,14 +69,14 @@ class ForgeQueue:
         return {label.lower() for label in labels or ()} == {self._label.lower()}
 
     async def prepare(self, runner: str) -> Start:
-        """Registers a runner for one job. Names need not be unique here."""
+        """Register an ephemeral runner. These forges do not require unique names."""
         kind, labels = self._place.host.kind, [f"{self._label}:{ON_HOST}"]
-        made = await (self._register_at_forgejo(runner) if kind == "forgejo" else self._register_at_gitea(runner))
+        created = await (self._register_at_forgejo(runner) if kind == "forgejo" else self._register_at_gitea(runner))
         try:
-            known = {"id": int(made["id"]), "uuid": made["uuid"], "name": runner, "token": made["token"]}
+            credentials = {"id": int(created["id"]), "uuid": created["uuid"], "name": runner, "token": created["token"]}
         except (KeyError, TypeError, ValueError):
-            raise ApiError(f"{self._place.host.name} registered a runner and does not say which") from None
-        registration = {**known, "address": self._place.host.web, "labels": labels, "ephemeral": True}
+            raise ApiError(f"{self._place.host.name} returned an incomplete runner registration") from None
+        registration = {**credentials, "address": self._place.host.web, "labels": labels, "ephemeral": True}
         return Start({"kind": kind}, json.dumps(registration))
 
     async def _register_at_forgejo(self, runner: str) -> Any:
@@ -82,28 +84,34 @@ class ForgeQueue:
 
     async def _register_at_gitea(self, runner: str) -> Any:
         if not self._registers_by:
-            found = await self._api.send("POST", f"{self._runners}/registration-token")
-            self._registers_by = str(told(found, "token"))
+            token_response = await self._api.send("POST", f"{self._runners}/registration-token")
+            self._registers_by = str(told(token_response, "token"))
         body = {"name": runner, "token": self._registers_by, "version": "coterie", "labels": [self._label]}
         try:
-            response = await self._http.post(f"{self._place.host.web}/{REGISTER}", json={**body, "ephemeral": True})
+            http_response = await self._http.post(
+                f"{self._place.host.web}/{REGISTER}", json={**body, "ephemeral": True}
+            )
         except httpx.HTTPError as error:
             raise Unreachable(self._place.host.web, error) from None
-        answer = Answer(response.status_code, str(response.url), response.headers, response.content)
-        if answer.status >= 400:
+        response = Answer(
+            http_response.status_code, str(http_response.url), http_response.headers, http_response.content
+        )
+        if response.status >= 400:
             self._registers_by = ""
-            raise ApiError(f"{self._place.host.name} registers no runner: {message_of(answer) or answer.status}")
-        return answer.document().get("runner")
+            raise ApiError(
+                f"{self._place.host.name} rejected the runner registration: {message_of(response) or response.status}"
+            )
+        return response.document().get("runner")
 
     async def registered(self) -> Sequence[Registered]:
-        """All runners of the place. Gitea lists them on one page."""
+        """Return all runners in the scope. Gitea does not paginate this list."""
         if self._place.host.kind == "gitea":
-            with (await self._api.get(self._runners)).read() as listed:
-                return [_registered(each) for each in listed["runners"] or ()]
+            with (await self._api.get(self._runners)).read() as document:
+                return [_registered(runner) for runner in document["runners"] or ()]
         return await self._api.listed(self._runners, _registered)
 
     async def remove(self, runner: Registered) -> bool:
-        """Takes a runner off; False if it has a job and stays."""
+        """Unregister a runner. Return False, leaving it registered, if it is busy."""
         if runner.busy:
             return False
         try:
@@ -115,7 +123,7 @@ class ForgeQueue:
 
 
 def _registered(runner: Mapping[str, Any]) -> Registered:
-    """Gitea says whether a runner is busy, Forgejo that its status is `active`."""
+    """Parse a runner. Gitea marks a busy runner with `busy`, and Forgejo with the status `active`."""
     status = runner.get("status")
     return Registered(
         int(runner["id"]), str(runner["name"]), bool(runner.get("busy")) or status == "active", status != "offline"

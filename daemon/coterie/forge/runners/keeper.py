@@ -1,4 +1,4 @@
-"""Listens to one queue, and keeps as many runners as its jobs need: the shell around `Fleet`."""
+"""The autoscaler: listens to one job queue and drives `Fleet` to maintain as many runners as its jobs need."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,21 +15,21 @@ from coterie.forge.runners.ports import JobQueue, Machines
 from coterie_protocols.errors import UserError
 
 LOOK_S: Final = 5.0
-"""Demand and runners are compared anew so often, whatever was heard."""
+"""The maximum time between reconciliations, whether or not there are updates."""
 SWEEP_S: Final = 60.0
 RETRY_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
-"""The pauses after failures of the server; the last one stands for all that follow."""
+"""The retry delays after server errors. The last one is repeated."""
 UNAUTHORIZED: Final = 401
 SESSION_ENDED: Final = (UNAUTHORIZED, 404, 409, 410)
 SILENT_S_MAX: Final = 180.0
-"""A queue that has not answered for so long is an alert: its jobs wait for ever."""
+"""How long a queue may go without responding before an alert is raised, since its jobs cannot start."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class KeeperReport:
-    """The state of a queue for people. `silent_s` is the time since the server last answered."""
+    """The state of a queue, for display. `silent_s` is the time since the server last responded."""
 
     listening: bool
     silent_s: float
@@ -41,27 +41,27 @@ class KeeperReport:
 
     @property
     def is_unread(self) -> bool:
-        """Has nobody heard of new jobs for too long?"""
+        """Whether the queue has not responded for too long."""
         return self.silent_s > SILENT_S_MAX
 
 
 class RunnerKeeper:
-    """Keeps runners for one queue, as long as `run` runs. All its runners have names that begin with `mark`."""
+    """The autoscaler of one queue, active while `run` is running. Its runners' names start with `name_prefix`."""
 
     def __init__(
         self,
         queue: JobQueue,
-        machines: Machines,
+        backend: Machines,
         fleet: Fleet,
-        mark: str,
+        name_prefix: str,
         clock: Callable[[], float] = trio.current_time,
     ) -> None:
         self._queue = queue
-        self._machines = machines
+        self._machines = backend
         self._fleet = fleet
-        self._mark = mark
+        self._mark = name_prefix
         self._clock = clock
-        self._performing = Performing(queue, machines, fleet, mark, clock)
+        self._performing = Performing(queue, backend, fleet, name_prefix, clock)
         self._listening = False
         self._heard_at = clock()
         self._failures = 0
@@ -70,7 +70,7 @@ class RunnerKeeper:
         self._problem = ""
 
     def report(self) -> KeeperReport:
-        """The state of the queue and its runners."""
+        """Return the state of the queue and its runners."""
         phases = list(self._machines.runners().values())
         return KeeperReport(
             listening=self._listening,
@@ -83,15 +83,15 @@ class RunnerKeeper:
         )
 
     def wait_for(self, reason: str) -> None:
-        """Notes why the queue cannot be listened to yet."""
+        """Record why the queue cannot be listened to yet."""
         if reason != self._problem:
-            log.info("another listener has the queue; waiting for its end", queue=self._mark, reason=reason)
+            log.info("waiting for another listener to release the queue", queue=self._mark, reason=reason)
         self._problem = reason
 
     async def run(self) -> None:
-        """Listens, and starts and ends runners, until cancelled. Goes on whatever fails, but for the token.
+        """Listen to the queue and start and stop runners until cancelled, retrying after errors.
 
-        Raises ApiError of status 401, in a group, when that is not valid any more.
+        Raise ApiError with status 401, in an exception group, if the token is no longer valid.
         """
         self._heard_at = self._clock()
         async with trio.open_nursery() as nursery:
@@ -103,14 +103,14 @@ class RunnerKeeper:
                     await self._listen()
                 except ApiError as error:
                     if error.status == UNAUTHORIZED and self._failures:
-                        raise  # a new session has not helped
+                        raise  # a new session did not help
                     self._note(error)
                 await trio.sleep(RETRY_S[min(self._failures, len(RETRY_S)) - 1])
 
-    # -- the queue ------------------------------------------------------------------------------------------------
+    # -- job queue --
 
     async def _listen(self) -> None:
-        """Hears of jobs until the server fails."""
+        """Receive updates until the server fails."""
         async with self._queue.opened() as first:
             self._listening = True
             try:
@@ -122,7 +122,9 @@ class RunnerKeeper:
                 self._listening = False
 
     async def _next(self) -> QueueNews | None:
-        """The next news. A session outlives short failures; a new one may have to wait for its end."""
+        """Return the next update. Retry brief failures in the same session, since a new one may have to wait for its
+        expiry.
+        """
         while True:
             try:
                 return await self._queue.next(self._fleet.capacity(self._machines.room()))
@@ -132,18 +134,18 @@ class RunnerKeeper:
                 self._note(error)
             await trio.sleep(RETRY_S[self._failures - 1])
 
-    def _hear(self, news: QueueNews | None) -> None:
+    def _hear(self, update: QueueNews | None) -> None:
         self._heard_at, self._problem, self._is_told = self._clock(), "", False
-        if news is not None:
-            self._fleet.hear(news)
+        if update is not None:
+            self._fleet.hear(update)
             self._news.set()
 
     def _note(self, error: UserError) -> None:
         self._failures += 1
         self._problem = error.message
-        log.warning("the queue of jobs cannot be read now", queue=self._mark, reason=error.message, hint=error.hint)
+        log.warning("cannot read the job queue", queue=self._mark, reason=error.message, hint=error.hint)
 
-    # -- its runners ----------------------------------------------------------------------------------------------
+    # -- runners --
 
     async def _follow_machines(self) -> None:
         while True:
@@ -167,8 +169,10 @@ class RunnerKeeper:
                 await self._performing.sweep()
 
     def _complain(self) -> None:
-        """Alerts once if nothing has been heard of the queue for too long."""
+        """Log one error if the queue has not responded for too long."""
         silent_s = self._clock() - self._heard_at
         if silent_s > SILENT_S_MAX and not self._is_told:
             self._is_told = True
-            log.error("the queue of jobs is not read: its jobs wait", queue=self._mark, silent_s=round(silent_s))
+            log.error(
+                "the job queue is not responding; its jobs cannot start", queue=self._mark, silent_s=round(silent_s)
+            )

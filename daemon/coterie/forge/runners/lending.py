@@ -1,4 +1,4 @@
-"""Lends machines to the queue of one place: finds its server and a token, and checks who could use them."""
+"""Self-hosted runners for one scope: detects the forge, finds a token and checks who can use the runners."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -22,43 +22,43 @@ from coterie_protocols.errors import UserError
 
 
 class Lending:
-    """Lends runners to one queue. `listener` is the name by which others see at GitHub who listens."""
+    """The provider of runners for one queue. `listener` is the session owner name that is shown on GitHub."""
 
     def __init__(
         self,
-        lent: LentRunners,
-        machines_for: Callable[[Kind], Machines],
-        mark: str,
+        config: LentRunners,
+        create_backend: Callable[[Kind], Machines],
+        name_prefix: str,
         listener: str,
         environment: Mapping[str, str],
     ) -> None:
-        self.lent = lent
-        self.place = read_place(lent.owner, environment)
+        self.lent = config
+        self.place = read_place(config.owner, environment)
         self.problem = ""
-        """The reason why nobody listens here."""
-        self._machines_for = machines_for
-        self._mark = mark
+        """The reason why this machine is not listening to the queue."""
+        self._machines_for = create_backend
+        self._mark = name_prefix
         self._listener = listener
         self._environment = environment
         self._queue: JobQueue | None = None
         self._keeper: RunnerKeeper | None = None
 
     def report(self) -> KeeperReport | None:
-        """The state of the queue; None while somebody else looks after it, or nobody can."""
+        """Return the state of the queue, or None if this machine is not listening to it."""
         return None if self._keeper is None else self._keeper.report()
 
     async def token(self, http: httpx.AsyncClient) -> Token:
-        """The token for the server, whose software is asked for first. Raises UserError without one."""
+        """Detect the forge and return a token for it. Raise UserError if there is none."""
         self.place = replace(self.place, host=await recognised(self.place.host, http))
         host = self.place.host
         token = await find_token(host, self._environment)
         if token is None:
             login = ", or log in: gh auth login --scopes admin:org" if host.kind == "github" else ""
-            raise UserError(f"there is no token for {host.name}", f"set {token_variables(host)[-1]}{login}")
+            raise UserError(f"no token for {host.name}", f"set {token_variables(host)[-1]}{login}")
         return token
 
     async def run(self, http: httpx.AsyncClient) -> None:
-        """Keeps runners until cancelled. Raises UserError where that cannot be done, or must not."""
+        """Provide runners until cancelled. Raise UserError if that is impossible or not allowed."""
         while True:
             token = await self.token(http)
             try:
@@ -67,34 +67,36 @@ class Lending:
                 error = user_error_in(group)
                 if not isinstance(error, ApiError) or (await self.token(http)).value == token.value:
                     raise error or group from None
-            # the old token has ended, and there is a new one
+            # the old token has expired and a new one is available
 
     async def take_off(self) -> None:
-        """Takes the runners off the server, if all of them have ended with this process. Raises UserError."""
+        """Unregister this queue's runners. Call this only if they all exit with this process. Raise UserError on
+        failure.
+        """
         if self._queue is not None:
-            for each in await self._queue.registered():
-                if each.name.startswith(self._mark):
-                    await self._queue.remove(each)
+            for runner in await self._queue.registered():
+                if runner.name.startswith(self._mark):
+                    await self._queue.remove(runner)
 
     async def _run_with(self, token: Token, http: httpx.AsyncClient) -> None:
-        place = self.place
-        api = GitHubApi(place.host, token, http)
-        await require_organisation(place, api)
+        scope = self.place
+        api = GitHubApi(scope.host, token, http)
+        await require_organisation(scope, api)
         if not self.lent.allows_public:
-            await require_private(place, api)
-        queue = self._queue = self._queue_of(place, api, http)
+            await require_private(scope, api)
+        queue = self._queue = self._queue_of(scope, api, http)
         fleet = Fleet(self.lent.runners_max, self.lent.shares, queue.tells_jobs)
-        self._keeper = RunnerKeeper(queue, self._machines_for(place.host.kind), fleet, self._mark)
+        self._keeper = RunnerKeeper(queue, self._machines_for(scope.host.kind), fleet, self._mark)
         self.problem = ""
         try:
             await self._keeper.run()
         finally:
             self._keeper = None
 
-    def _queue_of(self, place: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient) -> JobQueue:
-        if place.host.kind != "github":
-            return ForgeQueue(place, api, http, self.lent.label, self._mark)
-        service = ActionsService(place, api, http, unix_ms)
+    def _queue_of(self, scope: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient) -> JobQueue:
+        if scope.host.kind != "github":
+            return ForgeQueue(scope, api, http, self.lent.label, self._mark)
+        service = ActionsService(scope, api, http, unix_ms)
         return ScaleSet(service, self.lent.label, self._listener, on_wait=self._wait_for)
 
     def _wait_for(self, reason: str) -> None:

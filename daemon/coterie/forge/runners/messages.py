@@ -1,4 +1,4 @@
-"""Reads the messages of a scale set's queue: JSON, and inside it a text that is JSON again.
+"""Parsing of scale set queue messages, which are JSON with a JSON-encoded body.
 
 Source: github.com/actions/scaleset, types.go and client.go.
 """
@@ -16,7 +16,7 @@ ASSIGNED: Final = "totalAssignedJobs"
 
 @dataclass(frozen=True, slots=True)
 class QueueNews:
-    """The jobs that wait for a runner or have one, and the names of runners that took or ended a job."""
+    """The number of waiting and running jobs, and the names of the runners that started or completed a job."""
 
     demand: int
     started: tuple[str, ...] = ()
@@ -25,7 +25,7 @@ class QueueNews:
 
 @dataclass(frozen=True, slots=True)
 class QueueMessage:
-    """One message. `offered` are the requests of jobs that have to be accepted before they count."""
+    """A queue message. `offered` holds the request IDs of jobs that must be acquired before they count as demand."""
 
     id: int
     news: QueueNews
@@ -33,7 +33,7 @@ class QueueMessage:
 
 
 def read_message(document: Any) -> QueueMessage:
-    """The message in an answer of the queue. Raises ApiError."""
+    """Parse a response from the queue. Raise ApiError if it is malformed."""
     try:
         jobs = json.loads(document.get("body") or "[]") if document.get("messageType", JOBS) == JOBS else []
         by_type: dict[str, list[Mapping[str, Any]]] = {}
@@ -49,20 +49,23 @@ def read_message(document: Any) -> QueueMessage:
             offered=tuple(int(job["runnerRequestId"]) for job in by_type.get("JobAvailable", [])),
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise ApiError(f"the queue of jobs sent a message that cannot be read: {error!r}") from None
+        raise ApiError(f"the job queue sent a malformed message: {error!r}") from None
 
 
 def assigned_jobs(statistics: Any) -> int:
-    """The jobs that a scale set has to run, those that run included. Raises ValueError, TypeError, AttributeError."""
+    """Return the number of jobs assigned to a scale set, including running ones.
+
+    Raise ValueError, TypeError or AttributeError if `statistics` is malformed.
+    """
     return int((statistics or {}).get(ASSIGNED, 0))
 
 
 def _newly_assigned(by_type: Mapping[str, list[Mapping[str, Any]]]) -> int:
-    """The jobs that a message assigns: its statistics may not count them yet."""
-    ended = {job["runnerRequestId"] for job in by_type.get("JobCompleted", [])}
-    return len({job["runnerRequestId"] for job in by_type.get("JobAssigned", [])} - ended)
+    """Count the jobs that a message assigns. Its statistics may not include them yet."""
+    completed = {job["runnerRequestId"] for job in by_type.get("JobCompleted", [])}
+    return len({job["runnerRequestId"] for job in by_type.get("JobAssigned", [])} - completed)
 
 
 def _runners(jobs: list[Mapping[str, Any]]) -> tuple[str, ...]:
-    """The runners of jobs; a job that was cancelled while it waited has none."""
+    """Return the runner names of jobs. A job that was cancelled while waiting has none."""
     return tuple(str(job["runnerName"]) for job in jobs if job.get("runnerName"))

@@ -1,4 +1,4 @@
-"""Names the places where runners are registered, organisations or single repositories, and what is wanted for there."""
+"""Runner scopes (the organization or repository in which runners are registered) and their configuration."""
 
 import hashlib
 import re
@@ -11,7 +11,7 @@ from coterie.forge.hosts import Host, read_owner
 from coterie_protocols.errors import NotAllowed, UserError
 
 if TYPE_CHECKING:
-    from coterie.forge.api import GitHubApi  # settings are read without it
+    from coterie.forge.api import GitHubApi  # not needed for reading the settings
 
 _REPOSITORY: Final = re.compile(r"(?P<owner>(?:.*/)?[^/:]+)/(?P<name>[A-Za-z0-9._-]+)")
 DEFAULT_GROUP: Final = 1
@@ -19,12 +19,12 @@ PREFIX: Final = "coterie"
 MARK_CHARS: Final = 8
 RUNNER_LABEL: Final = "coterie"
 RUNNERS_MAX: Final = 10_000
-"""The runners of one group at GitHub."""
+"""GitHub's limit on the runners in one runner group."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunnerPlace:
-    """An organisation or, with a `repository`, that one alone."""
+    """An organization, or a single repository if `repository` is set."""
 
     host: Host
     owner: str
@@ -35,26 +35,26 @@ class RunnerPlace:
 
     @property
     def name(self) -> str:
-        """`acme`, or `acme/app`."""
+        """The name in the form `acme` or `acme/app`."""
         return f"{self.owner}/{self.repository}" if self.repository else self.owner
 
     @property
     def path(self) -> str:
-        """The beginning of its routes of the API."""
+        """The prefix of the scope's API routes."""
         return f"/repos/{self.name}" if self.repository else f"/orgs/{self.owner}"
 
     @property
     def web(self) -> str:
-        """Its address in a browser, by which runners know it."""
+        """The scope's web URL, which runners use to identify it."""
         return f"{self.host.web}/{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
 class LentRunners:
-    """The jobs that get runners: those of `owner` that ask for `label`. `owner` is as users write it.
+    """The configuration of runners for the jobs of `owner` that request `label`. `owner` is as the user wrote it.
 
-    With `shares` other jobs keep up to half of the slots. `allows_public`: the owner knows that anybody's pull request
-    may then run here.
+    If `shares_slots` is true, other jobs may keep up to half of the slots. `allows_public` means the user accepts that
+    anyone's pull request may run on these machines.
     """
 
     owner: str
@@ -63,62 +63,63 @@ class LentRunners:
     shares: bool = True
     allows_public: bool = False
 
-    def mark(self, of: str, environment: Mapping[str, str] = MappingProxyType({})) -> str:
-        """The beginning of the names of all its runners; `of` tells a coterie from all others."""
-        text = f"{of}\n{read_place(self.owner, environment)}\n{self.label}".lower()
+    def mark(self, coterie_id: str, environment: Mapping[str, str] = MappingProxyType({})) -> str:
+        """Return the prefix of the names of all these runners. `coterie_id` makes it unique to one coterie."""
+        text = f"{coterie_id}\n{read_place(self.owner, environment)}\n{self.label}".lower()
         return f"{PREFIX}-{hashlib.sha256(text.encode()).hexdigest()[:MARK_CHARS]}-"
 
 
 def read_place(text: str, environment: Mapping[str, str]) -> RunnerPlace:
-    """Reads `acme`, `acme/app`, `github.com/acme` or `https://git.example.org/acme/app`. Raises UserError."""
+    """Parse `acme`, `acme/app`, `github.com/acme` or `https://git.example.org/acme/app`. Raise UserError if invalid."""
     text = text.strip().rstrip("/")
-    scheme, _, rest = text.rpartition("://")
-    parts = rest.split("/")
+    scheme, _, location = text.rpartition("://")
+    parts = location.split("/")
     has_host = bool(scheme) or "." in parts[0] or ":" in parts[0] or parts[0] == "localhost"
-    if len(parts) - has_host == 2 and (found := _REPOSITORY.fullmatch(text)):
-        owner = read_owner(found["owner"], environment)
-        return RunnerPlace(owner.host, owner.name, found["name"])
+    if len(parts) - has_host == 2 and (repository_match := _REPOSITORY.fullmatch(text)):
+        owner = read_owner(repository_match["owner"], environment)
+        return RunnerPlace(owner.host, owner.name, repository_match["name"])
     owner = read_owner(text, environment)
     return RunnerPlace(owner.host, owner.name)
 
 
-async def require_private(place: RunnerPlace, api: "GitHubApi", group: int = DEFAULT_GROUP) -> None:
-    """Raises NotAllowed where anybody's pull request could run on our machines."""
-    if place.repository:
-        is_open = not (await api.get(place.path)).document().get("private", False)
-    elif place.host.kind == "github":
-        is_open = await _lets_public_in(place, api, group)
+async def require_private(scope: RunnerPlace, api: "GitHubApi", group: int = DEFAULT_GROUP) -> None:
+    """Raise NotAllowed if public repositories, and therefore anyone's pull request, could use the runners."""
+    if scope.repository:
+        is_open = not (await api.get(scope.path)).document().get("private", False)
+    elif scope.host.kind == "github":
+        is_open = await _lets_public_in(scope, api, group)
     else:
-        is_open = await _has_public(place, api)
+        is_open = await _has_public(scope, api)
     if is_open:
         raise NotAllowed(
-            f"{place} lets public repositories use its runners: anybody's pull request could run on your machines",
-            "close the runner group to public repositories, name a private repository, or say `--allow-public`",
+            f"{scope} allows public repositories to use its runners, so anyone's pull request could run on your "
+            "machines",
+            "disallow public repositories in the runner group, specify a private repository, or pass `--allow-public`",
         )
 
 
-async def _lets_public_in(place: RunnerPlace, api: "GitHubApi", group: int) -> bool:
-    """May public repositories use a group of runners? One that is not listed is taken for open."""
+async def _lets_public_in(scope: RunnerPlace, api: "GitHubApi", group: int) -> bool:
+    """Return whether public repositories may use a runner group. An unlisted group is assumed to allow them."""
     groups = await api.listed(
-        f"{place.path}/actions/runner-groups",
-        lambda each: (each["id"], bool(each.get("allows_public_repositories", True))),
+        f"{scope.path}/actions/runner-groups",
+        lambda runner_group: (runner_group["id"], bool(runner_group.get("allows_public_repositories", True))),
         "runner_groups",
     )
     return (group, False) not in groups
 
 
-async def _has_public(place: RunnerPlace, api: "GitHubApi") -> bool:
-    """Has an organisation of Gitea or Forgejo a public repository? There are no groups of runners."""
-    return not all(await api.listed(f"{place.path}/repos", lambda repository: bool(repository.get("private"))))
+async def _has_public(scope: RunnerPlace, api: "GitHubApi") -> bool:
+    """Return whether a Gitea or Forgejo organization has a public repository. These forges have no runner groups."""
+    return not all(await api.listed(f"{scope.path}/repos", lambda repository: bool(repository.get("private"))))
 
 
-async def require_organisation(place: RunnerPlace, api: "GitHubApi") -> None:
-    """Raises UserError for the account of a person, which can have no runners."""
-    if place.repository or place.host.kind != "github":
+async def require_organisation(scope: RunnerPlace, api: "GitHubApi") -> None:
+    """Raise UserError if the scope is a personal GitHub account, which cannot have runners."""
+    if scope.repository or scope.host.kind != "github":
         return
-    found = (await api.get(f"/users/{place.owner}")).document()
-    if found.get("type", "Organization") != "Organization":
+    account = (await api.get(f"/users/{scope.owner}")).document()
+    if account.get("type", "Organization") != "Organization":
         raise UserError(
-            f"{place} is a person, and only organisations and repositories can have runners",
-            f"name one repository: --owner {place.owner}/REPOSITORY",
+            f"{scope} is a personal account; only organizations and repositories can have runners",
+            f"specify a repository: --owner {scope.owner}/REPOSITORY",
         )

@@ -1,4 +1,4 @@
-"""The interfaces between a fleet and what is around it: a queue of jobs, and machines that run runners."""
+"""The interfaces that the autoscaler depends on: a job queue, and a backend that runs runners."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -12,72 +12,72 @@ from coterie.forge.runners.messages import QueueNews
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The needs of a runner program: plain `options`, and a `secret` that is good for this runner."""
+    """The input of a runner program: plain `options` and a `secret` that is valid for this runner only."""
 
     options: Mapping[str, str]
     secret: str = field(repr=False)
 
 
 class NameTaken(ApiError):
-    """There is a runner of that name."""
+    """A runner with that name already exists."""
 
 
 class JobQueue(Protocol):
-    """The jobs of one place that wait for one label, whoever keeps them.
+    """The jobs in one scope that wait for one label, on any forge.
 
-    Every call raises ApiError where the server refuses it.
+    Every method raises ApiError if the server rejects the request.
     """
 
     tells_jobs: bool
-    """Do its news name the runners that take jobs?"""
+    """Whether updates name the runners that take jobs."""
 
     def opened(self) -> AbstractAsyncContextManager[QueueNews]:
-        """Begins to listen; gives the state of the queue. Waits while another listener is there."""
+        """Start listening and yield the initial state of the queue. Wait if another listener holds it."""
         ...
 
     async def next(self, capacity: int) -> QueueNews | None:
-        """The next news, None if there were none for a while. `capacity` is how many runners there may be."""
+        """Return the next update, or None after a timeout. `capacity` is the maximum number of runners."""
         ...
 
     async def prepare(self, runner: str) -> Start:
-        """Lets a runner of that name come. Raises NameTaken."""
+        """Register a runner with the given name. Raise RunnerNameTaken if the name is in use."""
         ...
 
     async def registered(self) -> Sequence[Registered]:
-        """The runners that the server knows, those of others too."""
+        """Return all runners that are registered in the scope, including those not managed by Coterie."""
         ...
 
     async def remove(self, runner: Registered) -> bool:
-        """Takes a runner off; False if it has a job and stays."""
+        """Unregister a runner. Return False, leaving it registered, if it is busy."""
         ...
 
 
 class Machines(Protocol):
-    """Starts runners on a coterie, or on this machine alone, and tells how they are.
+    """A backend that runs runners in a coterie or on this machine only, and reports their state.
 
-    Which machine takes which runner is theirs to agree on.
+    The backend decides which machine runs which runner.
     """
 
     def room(self) -> Room:
-        """The slots of all machines that can run runners."""
+        """Return the slots of all machines that can host runners."""
         ...
 
     def runners(self) -> Mapping[str, Phase]:
-        """The runners of this queue by name, whoever asked for them; those that ended long ago may be missing."""
+        """Return the phase of each runner of this queue, whichever member requested it. Old ones may be omitted."""
         ...
 
     def stranded(self) -> Sequence[str]:
-        """The runners that may never start, since the machine that asked for them is gone."""
+        """Return the runners that may never start, because the machine that requested them is offline."""
         ...
 
     async def start(self, name: str, start: Start) -> None:
-        """Has a runner started; returns once `runners` tells of it. Raises UserError."""
+        """Request a runner, and return once `get_phases` includes it. Raise UserError on failure."""
         ...
 
     async def stop(self, name: str, reason: str) -> None:
-        """Ends a runner, if it is still there. Raises UserError."""
+        """Stop a runner if it is still active. Raise UserError on failure."""
         ...
 
     async def changed(self) -> None:
-        """Returns when one of the runners may have ended."""
+        """Wait until a runner may have finished."""
         ...

@@ -1,4 +1,4 @@
-"""The part of the daemon that lends machines to queues of other services: one member listens to each queue."""
+"""The daemon component that provides self-hosted runners to forges. One member listens to each job queue."""
 
 import os
 from collections.abc import Generator, Mapping, Sequence
@@ -22,15 +22,15 @@ from coterie_protocols.errors import NotAllowed, UserError
 
 DUTY = "github-runners/"
 REFUSED_S = 60.0
-"""The pause after a queue that cannot be listened to from here: another member may do it meanwhile."""
+"""The delay after this machine fails to listen to a queue. Another member can take over in the meantime."""
 
-NO_ROOM = "no member that is here has the runner program, and a policy and slots for it: see `runner_dir`"
+NO_ROOM = "no online member has the runner program, slots and a policy that allows it: see `runner_dir`"
 
 log = structlog.get_logger(__name__)
 
 
 class RunnerQueues(Collector):
-    """Lends the runners that the settings of this machine name, together with the members that have the same."""
+    """The runner queues in this machine's settings, served together with other members that configure the same ones."""
 
     def __init__(
         self,
@@ -44,49 +44,55 @@ class RunnerQueues(Collector):
         self._peer = peer
         self._duties = duties
         self._lendings: dict[str, Lending] = {}
-        for lent in queues:
-            mark = lent.mark(peer.replica.coterie.id, environment)
-            machines_for = partial(ClockMachines, peer, submitter, mark)
-            self._lendings[mark] = Lending(lent, machines_for, mark, name, environment)
+        for config in queues:
+            name_prefix = config.mark(peer.replica.coterie.id, environment)
+            create_backend = partial(ClockMachines, peer, submitter, name_prefix)
+            self._lendings[name_prefix] = Lending(config, create_backend, name_prefix, name, environment)
 
     async def run(self) -> None:
-        """Works until cancelled."""
+        """Run all providers until cancelled."""
         async with trio.open_nursery() as nursery:
-            for mark, lending in self._lendings.items():
-                nursery.start_soon(self._lend, mark, lending)
+            for name_prefix, provider in self._lendings.items():
+                nursery.start_soon(self._lend, name_prefix, provider)
 
-    async def _lend(self, mark: str, lending: Lending) -> None:
+    async def _lend(self, name_prefix: str, provider: Lending) -> None:
         while True:
             try:
                 async with http_client() as http:
-                    await self._check(lending, http)
-                    async with self._duties.hold(DUTY + mark):
-                        await lending.run(http)
+                    await self._check(provider, http)
+                    async with self._duties.hold(DUTY + name_prefix):
+                        await provider.run(http)
             except UserError as error:
-                if lending.problem != error.message:
-                    log.warning("no runners are lent", owner=lending.lent.owner, reason=error.message, hint=error.hint)
-                lending.problem = error.message
+                if provider.problem != error.message:
+                    log.warning(
+                        "cannot provide runners", owner=provider.lent.owner, reason=error.message, hint=error.hint
+                    )
+                provider.problem = error.message
                 await trio.sleep(REFUSED_S)
 
-    async def _check(self, lending: Lending, http: httpx.AsyncClient) -> None:
-        """Raises UserError where this machine could not do what the duty asks for: then it is for others."""
-        await lending.token(http)
+    async def _check(self, provider: Lending, http: httpx.AsyncClient) -> None:
+        """Raise UserError if this machine could not serve the queue, so that another member takes the singleton
+        task.
+        """
+        await provider.token(http)
         replica = self._peer.replica
         if not replica.local.may("submit"):
-            raise NotAllowed("this peer may not submit runners", "ask an admin for an invitation with the role submit")
+            raise NotAllowed(
+                "this peer is not allowed to submit runners", "ask an admin for an invitation with the submit role"
+            )
 
     def views(self) -> tuple[RunnerQueueView, ...]:
-        """The queues as users see them."""
-        return tuple(self._view(mark, lending) for mark, lending in self._lendings.items())
+        """Return a view of each queue."""
+        return tuple(self._view(name_prefix, provider) for name_prefix, provider in self._lendings.items())
 
-    def _view(self, mark: str, lending: Lending) -> RunnerQueueView:
-        report = lending.report()
-        listener = holder_of(DUTY + mark, self._peer.replica.runs) or ""
-        place, label = str(lending.place), lending.lent.label
+    def _view(self, name_prefix: str, provider: Lending) -> RunnerQueueView:
+        report = provider.report()
+        listener = holder_of(DUTY + name_prefix, self._peer.replica.runs) or ""
+        scope, label = str(provider.place), provider.lent.label
         if report is None:
-            return RunnerQueueView(place, label, listener, problem=lending.problem)
+            return RunnerQueueView(scope, label, listener, problem=provider.problem)
         return RunnerQueueView(
-            place=place,
+            place=scope,
             label=label,
             listener=listener,
             is_here=True,
@@ -100,14 +106,18 @@ class RunnerQueues(Collector):
         )
 
     def collect(self) -> Generator[Metric]:
-        """The metrics of the queues that this machine listens to."""
-        reports = [(str(each.place), each.lent.label, each.report()) for each in self._lendings.values()]
+        """Yield the metrics of the queues that this machine listens to."""
+        reports = [
+            (str(provider.place), provider.lent.label, provider.report()) for provider in self._lendings.values()
+        ]
         silent = GaugeMetricFamily(
-            "coterie_github_queue_silent_seconds", "Time since the queue answered", labels=("place", "label")
+            "coterie_github_queue_silent_seconds", "Time since the job queue last responded", labels=("place", "label")
         )
-        jobs = GaugeMetricFamily("coterie_github_queue_jobs", "Jobs that wait or run", labels=("place", "label"))
-        for place, label, report in reports:
+        jobs = GaugeMetricFamily(
+            "coterie_github_queue_jobs", "Number of waiting and running jobs", labels=("place", "label")
+        )
+        for scope, label, report in reports:
             if report is not None:
-                silent.add_metric((place, label), report.silent_s)
-                jobs.add_metric((place, label), report.demand)
+                silent.add_metric((scope, label), report.silent_s)
+                jobs.add_metric((scope, label), report.demand)
         yield from (silent, jobs)

@@ -1,4 +1,4 @@
-"""The queue of a scale set at GitHub: one listener at a time, by outgoing requests alone.
+"""The job queue of a GitHub runner scale set. It allows one listener at a time and needs only outgoing requests.
 
 Source: github.com/actions/scaleset, client.go and session_client.go.
 """
@@ -21,18 +21,18 @@ from coterie.forge.runners.ports import NameTaken, Start
 
 SCALE_SETS: Final = "_apis/runtime/runnerscalesets"
 POLL_S_MAX: Final = 75.0
-"""The service answers after 50 s if nothing happens."""
+"""The long poll timeout. The service responds after 50 s if there is no message."""
 OTHER_LISTENER_S: Final = 30.0
-"""The pause until a session that is taken is asked for again."""
+"""The delay before requesting the session again while another listener holds it."""
 END_S_MAX: Final = 5.0
-"""The time for the end of a session when the daemon stops; one that is not ended keeps the next listener waiting."""
+"""The timeout for closing the session on shutdown. An unclosed session makes the next listener wait."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class _Session:
-    """A session as the service describes it, and the last message that was read in it."""
+    """The service's description of a session, and the ID of the last message received in it."""
 
     document: Any = field(repr=False)
     last_message: int = 0
@@ -43,7 +43,7 @@ class _Session:
 
 
 class ScaleSet:
-    """The queue for one label. The scale set is made where there is none, and stays: its name is the label."""
+    """The queue for one label. The scale set is named after the label, is created if needed, and is never deleted."""
 
     tells_jobs = True
 
@@ -57,7 +57,7 @@ class ScaleSet:
         retry_s: float = OTHER_LISTENER_S,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`listener` is the name by which others see who listens; `on_wait` hears why the session has to wait."""
+        """`listener` is the session's owner name. `on_wait` is called with the reason whenever the session is busy."""
         self._service = service
         self._label = label
         self._listener = listener
@@ -69,7 +69,7 @@ class ScaleSet:
 
     @asynccontextmanager
     async def opened(self) -> AsyncGenerator[QueueNews]:
-        """Finds or makes the scale set, and opens its one session, as soon as no other listener has it."""
+        """Find or create the scale set, and open its only session as soon as no other listener holds it."""
         self._path = f"{SCALE_SETS}/{await self._id()}"
         self._session = await self._open()
         try:
@@ -79,13 +79,13 @@ class ScaleSet:
                 await self._close()
 
     async def next(self, capacity: int) -> QueueNews | None:
-        """Waits for a message, accepts the jobs that it offers, and only then lets the service forget it."""
-        last: Params = {"lastMessageId": self._session.last_message} if self._session.last_message else {}
+        """Wait for a message, acquire the jobs that it offers, and only then acknowledge it."""
+        params: Params = {"lastMessageId": self._session.last_message} if self._session.last_message else {}
         headers = {"Accept": f"application/json; api-version={API_VERSION}", "X-ScaleSetMaxCapacity": str(capacity)}
-        answer = await self._ask_queue("GET", "", last, headers)
-        if answer.status == 202:
+        response = await self._ask_queue("GET", "", params, headers)
+        if response.status == 202:
             return None
-        message = read_message(answer.json())
+        message = read_message(response.json())
         if message.offered:
             await self._accept(message.offered)
         self._session.last_message = message.id
@@ -93,30 +93,30 @@ class ScaleSet:
         return message.news
 
     async def _accept(self, offered: Sequence[int]) -> None:
-        """Accepts jobs. What is refused was cancelled meanwhile, or is offered again."""
+        """Acquire jobs. A job that cannot be acquired has been cancelled or will be offered again."""
         accept = partial(self._service.ask, "POST", f"{self._path}/acquirejobs", list(offered))
         try:
             await self._renewing(lambda token: accept(token=token))
         except ServiceRefused as error:
-            log.warning("jobs that were offered cannot be had", jobs=len(offered), reason=error.message)
+            log.warning("cannot acquire offered jobs", jobs=len(offered), reason=error.message)
 
     async def prepare(self, runner: str) -> Start:
-        """The configuration of a runner for one job. Raises NameTaken."""
-        wanted = {"name": runner, "workFolder": "_work"}
+        """Return the just-in-time configuration of an ephemeral runner. Raise RunnerNameTaken if the name is in use."""
+        body = {"name": runner, "workFolder": "_work"}
         try:
-            answer = await self._service.ask("POST", f"{self._path}/generatejitconfig", wanted)
+            response = await self._service.ask("POST", f"{self._path}/generatejitconfig", body)
         except ServiceRefused as error:
             if error.kind == "AgentExistsException":
                 raise NameTaken(error.message) from None
             raise
-        return Start({"kind": "github"}, str(told(answer, "encodedJITConfig")))
+        return Start({"kind": "github"}, str(told(response, "encodedJITConfig")))
 
     async def registered(self) -> Sequence[Registered]:
-        """All runners of the place."""
+        """Return all runners in the scope."""
         return await self._service.api.listed(f"{self._service.place.path}/actions/runners", _registered, "runners")
 
     async def remove(self, runner: Registered) -> bool:
-        """Takes a runner off; False if it has a job and stays."""
+        """Unregister a runner. Return False, leaving it registered, if it is busy."""
         try:
             await self._service.ask("DELETE", f"_apis/distributedtask/pools/0/agents/{runner.id}")
         except ServiceRefused as error:
@@ -126,27 +126,27 @@ class ScaleSet:
                 raise
         return True
 
-    # -- the scale set and its session ----------------------------------------------------------------------------
+    # -- scale set and session --
 
     async def _id(self) -> int:
-        asked: Params = {"runnerGroupId": self._group, "name": self._label}
-        with (await self._service.ask("GET", SCALE_SETS, params=asked)).read() as known:
-            if known["value"]:
-                return int(known["value"][0]["id"])
-        wanted = {
-            **asked,
+        query: Params = {"runnerGroupId": self._group, "name": self._label}
+        with (await self._service.ask("GET", SCALE_SETS, params=query)).read() as existing:
+            if existing["value"]:
+                return int(existing["value"][0]["id"])
+        body = {
+            **query,
             "labels": [{"type": "System", "name": self._label}],
             "RunnerSetting": {"ephemeral": True, "disableUpdate": True},
         }
-        made = await self._service.ask("POST", SCALE_SETS, wanted)
-        log.info("made a scale set at GitHub", place=str(self._service.place), label=self._label)
-        return int(told(made, "id"))
+        created = await self._service.ask("POST", SCALE_SETS, body)
+        log.info("created a scale set on GitHub", place=str(self._service.place), label=self._label)
+        return int(told(created, "id"))
 
     async def _open(self) -> _Session:
         while True:
             try:
-                wanted = {"ownerName": self._listener}
-                return _session_in(await self._service.ask("POST", f"{self._path}/sessions", wanted))
+                body = {"ownerName": self._listener}
+                return _session_in(await self._service.ask("POST", f"{self._path}/sessions", body))
             except ServiceRefused as error:
                 if error.status != 409:
                     raise
@@ -157,7 +157,9 @@ class ScaleSet:
         try:
             await self._service.ask("DELETE", f"{self._path}/sessions/{self._session.document['sessionId']}")
         except ApiError as error:
-            log.warning("a session at GitHub was not ended; the next one waits for its end", reason=error.message)
+            log.warning(
+                "cannot close the GitHub session; the next listener must wait for it to expire", reason=error.message
+            )
 
     async def _ask_queue(
         self,
@@ -166,32 +168,32 @@ class ScaleSet:
         params: Params | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """Asks at the address of the queue itself, which has a token of its own."""
+        """Send a request to the message queue, which has its own URL and token."""
 
         async def ask(token: str) -> Answer:
-            place, _, query = str(self._session.document["messageQueueUrl"]).partition("?")
-            url = f"{place}{path}{f'?{query}' if query else ''}"
+            queue_url, _, query = str(self._session.document["messageQueueUrl"]).partition("?")
+            url = f"{queue_url}{path}{f'?{query}' if query else ''}"
             return await self._service.exchange(method, url, token, None, params, headers, POLL_S_MAX)
 
         return await self._renewing(ask)
 
-    async def _renewing(self, ask: Callable[[str], Awaitable[Answer]]) -> Answer:
-        """Repeats a request once with a new token, if that of the session has ended."""
+    async def _renewing(self, send: Callable[[str], Awaitable[Answer]]) -> Answer:
+        """Send a request, and retry it once with a new token if the session's token has expired."""
         try:
-            return await ask(self._session.token)
+            return await send(self._session.token)
         except ServiceRefused as error:
             if error.status != 401:
                 raise
         path = f"{self._path}/sessions/{self._session.document['sessionId']}"
         self._session.document = _session_in(await self._service.ask("PATCH", path)).document
-        return await ask(self._session.token)
+        return await send(self._session.token)
 
 
-def _session_in(answer: Answer) -> _Session:
-    """The session in an answer. Raises ApiError where there is none."""
+def _session_in(response: Answer) -> _Session:
+    """Parse a session. Raise ApiError if a required field is missing."""
     for key in ("sessionId", "messageQueueUrl", "messageQueueAccessToken"):
-        told(answer, key)
-    return _Session(answer.json())
+        told(response, key)
+    return _Session(response.json())
 
 
 def _registered(runner: Any) -> Registered:

@@ -1,4 +1,5 @@
-"""Looks after repositories on GitHub, Gitea and Forgejo, for all members: their tagged workflows run in the coterie.
+"""Synchronization with repositories on a forge, on behalf of all members, so that their tagged workflows run in the
+coterie.
 
-Nothing here runs that the owner of this machine has not allowed; a tag alone is no more than a wish.
+A tag only requests a run. Nothing runs unless this machine's policy allows it.
 """

@@ -1,4 +1,4 @@
-"""The part of the daemon that looks after repositories: its polling, its webhook, and what it tells of them."""
+"""The daemon component that watches forge repositories: polling, the webhook and status reporting."""
 
 import os
 import shutil
@@ -37,14 +37,14 @@ from coterie.system.wall_clock import rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.cron import next_time
 
-NO_SECRET: Final = f"set {SECRET} in the daemon's environment to the secret of the webhook"
+NO_SECRET: Final = f"set {SECRET} in the daemon's environment to the webhook's secret"
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class DiscoverySettings:
-    """`owners` as users write them; `allow` as the policy has it; `webhook` is HOST:PORT, or empty."""
+    """`owners` as written in the settings, `allow` from the policy, and `webhook` as HOST:PORT or empty."""
 
     owners: tuple[str, ...]
     allow: tuple[str, ...]
@@ -54,7 +54,7 @@ class DiscoverySettings:
 
 
 class Discovery:
-    """Looks after the repositories of some owners."""
+    """The synchronization of the repositories of the configured owners."""
 
     def __init__(
         self,
@@ -69,15 +69,15 @@ class Discovery:
     ) -> None:
         self._settings, self._peer, self._unreported = settings, peer, unreported
         self._runner_queues = runner_queues
-        folder = settings.data_dir / "found-commits"
-        shutil.rmtree(folder, ignore_errors=True)  # what an earlier daemon was packing when it was killed
-        folder.mkdir(mode=0o700, parents=True)
-        looking = LookingAfter(peer, registered, blobs, folder, settings.allow)
-        visits = Visits(Mirrors(settings.data_dir / "mirrors"), looking, unix_ms)
+        staging_dir = settings.data_dir / "found-commits"
+        shutil.rmtree(staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
+        staging_dir.mkdir(mode=0o700, parents=True)
+        repository_sync = LookingAfter(peer, registered, blobs, staging_dir, settings.allow)
+        fetcher = Visits(Mirrors(settings.data_dir / "mirrors"), repository_sync, unix_ms)
         limits: dict[str, RequestLimits] = {}
-        self._visits = visits
+        self._visits = fetcher
         self._polled = tuple(
-            Polling(read_owner(owner, os.environ), settings.interval_s, visits, duties, os.environ, lister, limits)
+            Polling(read_owner(owner, os.environ), settings.interval_s, fetcher, duties, os.environ, lister, limits)
             for owner in settings.owners
         )
         secret = os.environ.get(SECRET, "")
@@ -86,88 +86,94 @@ class Discovery:
 
     @property
     def _wanted(self) -> tuple[Polling, ...]:
-        """The owners of whose repositories some are allowed here."""
-        return tuple(polling for polling in self._polled if self._visits.looking.wants(polling.owner))
+        """The pollers of owners that have repositories allowed by this machine's policy."""
+        return tuple(poller for poller in self._polled if self._visits.looking.wants(poller.owner))
 
     async def run(self) -> None:
-        """Works until cancelled."""
+        """Poll and serve the webhook until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._withdraw)
-            for polling in self._wanted:
-                nursery.start_soon(polling.run)
+            for poller in self._wanted:
+                nursery.start_soon(poller.run)
             nursery.start_soon(self._listen)
 
     async def _withdraw(self) -> None:
-        """Takes off what this member registered for owners that it does not look after any more."""
+        """Unregister the workflows that this member registered for owners that it no longer watches."""
         me = self._peer.replica.me
         try:
             await self._visits.looking.unregister(
-                lambda known: known.header.author == me and not any(each.covers(known) for each in self._wanted)
+                lambda registration: (
+                    registration.header.author == me and not any(poller.covers(registration) for poller in self._wanted)
+                )
             )
         except UserError as error:
-            log.warning("workflows of earlier settings are still registered", reason=error.message)
+            log.warning("cannot unregister the workflows of owners that are no longer watched", reason=error.message)
 
     async def _pushed(self, payload: Mapping[str, Any]) -> None:
-        for polling in self._polled:
-            await polling.pushed(payload)
+        for poller in self._polled:
+            await poller.pushed(payload)
 
     async def _listen(self) -> None:
         if self._webhook is None:
             if self._settings.webhook:
-                log.warning("no deliveries are taken", reason=self._webhook_problem)
+                log.warning("the webhook is disabled", reason=self._webhook_problem)
             return
         host, _, port = self._settings.webhook.rpartition(":")
         try:
             await self._webhook.run(host.strip("[]"), int(port))
-        except OSError as error:  # polling goes on without
+        except OSError as error:  # polling continues without the webhook
             self._webhook_problem = f"cannot listen on {self._settings.webhook}: {error.strerror}"
-            log.warning("no deliveries are taken", reason=self._webhook_problem)
+            log.warning("the webhook is disabled", reason=self._webhook_problem)
 
     def status(self) -> DiscoveryView:
-        """The state of owners, repositories and queues."""
+        """Return the state of the owners, repositories and runner queues."""
         return DiscoveryView(
             interval_s=self._settings.interval_s,
             allow=self._settings.allow,
             owners=tuple(map(self._owner, self._polled)),
-            repositories=tuple(self._repository(visit) for _, visit in sorted(self._visits.known.items())),
+            repositories=tuple(self._repository(state) for _, state in sorted(self._visits.known.items())),
             webhook=self._deliveries() if self._settings.webhook else None,
             unreported=self._unreported(),
             runner_queues=self._runner_queues(),
         )
 
-    def _owner(self, polling: Polling) -> OwnerView:
+    def _owner(self, poller: Polling) -> OwnerView:
         now, now_ms = trio.current_time(), unix_ms()
 
         def at(when: float) -> str | None:
-            """A time of trio's clock."""
+            """Convert a time on trio's clock to RFC 3339."""
             return None if when == inf else rfc3339(now_ms + round(1000 * (when - now)))
 
-        buckets = polling.api.limits.buckets if polling.api else {}
+        buckets = poller.api.limits.buckets if poller.api else {}
         return OwnerView(
-            owner=str(polling.owner),
-            member=holder_of(polling.duty, self._peer.replica.runs) or "",
-            is_here=polling.holds,
-            repositories=polling.repositories,
-            looked_at=_time(polling.looked_at_ms),
-            next_at=at(polling.next_at),
-            problem=polling.problem,
+            owner=str(poller.owner),
+            member=holder_of(poller.duty, self._peer.replica.runs) or "",
+            is_here=poller.holds,
+            repositories=poller.repositories,
+            looked_at=_time(poller.looked_at_ms),
+            next_at=at(poller.next_at),
+            problem=poller.problem,
             limits=tuple(
                 LimitView(name, bucket.limit, bucket.remaining, at(bucket.reset_at))
                 for name, bucket in sorted(buckets.items())
             ),
         )
 
-    def _repository(self, visit: Visit) -> LookedAfterView:
-        begins, now = beginning(visit.place.known_as), unix_ms()
-        known = self._peer.replica.coterie.registrations.items()
-        ops = [each.op for name, each in known if each.op.shared and name.startswith(begins)]
+    def _repository(self, state: Visit) -> LookedAfterView:
+        prefix, now = beginning(state.place.known_as), unix_ms()
+        registrations = self._peer.replica.coterie.registrations.items()
+        ops = [
+            registration.op
+            for name, registration in registrations
+            if registration.op.shared and name.startswith(prefix)
+        ]
         return LookedAfterView(
-            repository=visit.place.hosted_name,
-            default_branch=visit.place.default_branch,
-            looked_at=_time(visit.at_ms),
-            problem=visit.problem,
+            repository=state.place.hosted_name,
+            default_branch=state.place.default_branch,
+            looked_at=_time(state.at_ms),
+            problem=state.problem,
             schedules=tuple(
-                DueView(op.name.removeprefix(begins), cron, zone or "UTC", _time(next_time(cron, zone, now)))
+                DueView(op.name.removeprefix(prefix), cron, zone or "UTC", _time(next_time(cron, zone, now)))
                 for op in ops
                 for cron, zone in op.schedules
             ),

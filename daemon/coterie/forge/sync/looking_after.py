@@ -1,4 +1,4 @@
-"""Starts in the coterie what is pushed to the allowed branches and tags of a repository, and what is due there."""
+"""Submission of runs for pushes to a repository's allowed refs, and registration of its other workflows."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -21,16 +21,16 @@ from coterie_protocols.workflow.tags import read_tags_untrusted
 
 
 def runs_here(text: str) -> bool:
-    """Do the tags of a workflow ask for a run in the coterie, or allow it?"""
+    """Return whether a workflow's tags request or permit a run in the coterie."""
     return read_tags_untrusted(text).route != "github"
 
 
 @dataclass(slots=True)
 class LookingAfter:
-    """Does all that a look at a copy brings about. `allow` is that of the policy, `folder` for commits on their way.
+    """The handling of a freshly fetched mirror. `allow` comes from the policy; commits are archived in `staging_dir`.
 
-    What was seen is noted in the clock only after its runs stand there, and each run names its push or its time. So a
-    successor misses nothing, and what it does again changes nothing.
+    Refs are recorded in the clock only after their runs are, and each run has a trigger key for its push or scheduled
+    time. A member that takes over therefore misses nothing, and repeated work has no effect.
     """
 
     peer: Peer
@@ -39,70 +39,77 @@ class LookingAfter:
     folder: Path
     allow: tuple[str, ...]
     _registered_from: dict[str, str | None] = field(default_factory=dict[str, str | None])
-    """The commit from which this member has registered what starts by itself, by repository."""
+    """The commit from which this member last registered workflows, by repository."""
 
     def wants(self, owner: Owner) -> bool:
-        """May this machine start runs, and may some of the owner's repositories bring them?"""
+        """Return whether this machine may submit runs and its policy may match some of the owner's repositories."""
         if not self.peer.replica.local.may("submit"):
             return False
-        names = (each.partition("@")[0].rpartition("/")[0] for each in self.allow)
+        names = (pattern.partition("@")[0].rpartition("/")[0] for pattern in self.allow)
         return any(fits(name, str(owner).lower()) for name in names)
 
-    def allowed(self, place: RepositoryPlace) -> tuple[str, ...]:
-        """The patterns that name the repository, whatever they say of its refs."""
-        return tuple(each for each in self.allow if fits(each.partition("@")[0], place.hosted_name))
+    def allowed(self, repository: RepositoryPlace) -> tuple[str, ...]:
+        """Return the `allow` patterns that match the repository, ignoring their ref part."""
+        return tuple(pattern for pattern in self.allow if fits(pattern.partition("@")[0], repository.hosted_name))
 
-    def leave(self, place: RepositoryPlace) -> None:
-        """Forgets a repository, which somebody else may look after from now on."""
-        self._registered_from.pop(place.hosted_name, None)
+    def leave(self, repository: RepositoryPlace) -> None:
+        """Drop the state of a repository, since another member may watch it from now on."""
+        self._registered_from.pop(repository.hosted_name, None)
 
-    async def unregister(self, is_gone: Callable[[Registration], bool]) -> None:
-        """Takes off workflows that members look after in turn."""
-        for name, known in tuple(self.peer.replica.coterie.registrations.items()):
-            if known.op.shared and is_gone(known):
+    async def unregister(self, should_remove: Callable[[Registration], bool]) -> None:
+        """Unregister the shared workflows for which `should_remove` returns true."""
+        for name, registration in tuple(self.peer.replica.coterie.registrations.items()):
+            if registration.op.shared and should_remove(registration):
                 await self.registered.unregister(name)
 
-    async def pass_by(self, place: RepositoryPlace, commit: str) -> None:
-        """Notes the newest commit of a repository without tagged workflows: the push that brings one has its run."""
-        topic, ref = topic_of(place.hosted_name), BRANCH + place.default_branch
-        noted = self.peer.replica.coterie.notes(topic).get(ref)
-        if commit and (noted is None or noted.text != commit):
+    async def pass_by(self, repository: RepositoryPlace, commit: str) -> None:
+        """Record the head of a repository without tagged workflows, so that the push that adds one triggers a run."""
+        topic, ref = topic_of(repository.hosted_name), BRANCH + repository.default_branch
+        note = self.peer.replica.coterie.notes(topic).get(ref)
+        if commit and (note is None or note.text != commit):
             await self.peer.note(topic, {ref: commit})
 
-    async def look(self, place: RepositoryPlace, copy: Repository, *, has_duty: bool = True) -> None:
-        """Starts what was pushed since anybody looked, and registers what starts otherwise, if this is our duty.
+    async def look(self, repository: RepositoryPlace, mirror: Repository, *, has_duty: bool = True) -> None:
+        """Start workflows for pushes that no member has handled yet. If `is_leader`, also update the registered
+        workflows.
 
-        Raises UserError; what failed is taken up at the next look.
+        Raise UserError on failure. Whatever failed is retried on the next poll.
         """
-        noted = self.peer.replica.coterie.notes(topic_of(place.hosted_name))
-        found = news(noted, await read_refs(copy), self.allowed(place), place.hosted_name, place.default_branch)
+        recorded = self.peer.replica.coterie.notes(topic_of(repository.hosted_name))
+        changes = news(
+            recorded,
+            await read_refs(mirror),
+            self.allowed(repository),
+            repository.hosted_name,
+            repository.default_branch,
+        )
         workflows = CommitWorkflows(
-            repository=copy,
-            name=place.full_name,
-            bound_names=(place.hosted_name,),
-            default_branch=place.default_branch,
+            repository=mirror,
+            name=repository.full_name,
+            bound_names=(repository.hosted_name,),
+            default_branch=repository.default_branch,
             registered=self.registered,
             blobs=self.blobs,
             folder=self.folder,
             wanted=runs_here,
-            known_as=place.known_as,
-            folders=FOLDERS[place.host.kind],
+            known_as=repository.known_as,
+            folders=FOLDERS[repository.host.kind],
             shared=True,
         )
         problems: dict[str, UserError] = {}
-        for ref in moved(found.before, found.now):
+        for ref in moved(changes.before, changes.now):
             try:
-                await workflows.push(await read_push(copy, ref, found.before, found.now))
-            except PASSING as error:  # the others are not held up
+                await workflows.push(await read_push(mirror, ref, changes.before, changes.now))
+            except PASSING as error:  # continue with the other refs
                 problems[ref] = error
-        head = found.now.get(BRANCH + place.default_branch)
-        if has_duty and self._registered_from.get(place.hosted_name, "") != head:
+        head = changes.now.get(BRANCH + repository.default_branch)
+        if has_duty and self._registered_from.get(repository.hosted_name, "") != head:
             if head:
                 await workflows.register(head)
-            else:  # the default branch is not allowed
-                await self.registered.keep(beginning(place.known_as), (), shared=True)
-            self._registered_from[place.hosted_name] = head
-        if notes := found.notes_without(problems):
-            await self.peer.note(topic_of(place.hosted_name), notes)
+            else:  # the policy does not allow the default branch
+                await self.registered.keep(beginning(repository.known_as), (), shared=True)
+            self._registered_from[repository.hosted_name] = head
+        if notes := changes.notes_without(problems):
+            await self.peer.note(topic_of(repository.hosted_name), notes)
         for problem in problems.values():
             raise problem

@@ -1,4 +1,4 @@
-"""Keeps a bare copy of each repository that is looked after, into which git fetches what was pushed."""
+"""Bare mirrors of the watched forge repositories."""
 
 import base64
 import os
@@ -21,14 +21,14 @@ FETCH_S_MAX: Final = 900.0
 LOCAL_S_MAX: Final = 60.0
 _REFS: Final = tuple(f"+{refs}*:{refs}*" for refs in (BRANCH, TAG))
 _OURS: Final = ("http.followRedirects=false", "gc.autoDetach=false", "transfer.fsckObjects=false")
-"""A redirect would take the token to another server; and what git starts must end with it."""
+"""A redirect would leak the token to another server, and Git must not leave background processes behind."""
 _GONE: Final = ".gone"
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 @dataclass(frozen=True, slots=True)
 class RepositoryPlace:
-    """A repository at its host, by the names that the API has for it."""
+    """A repository on a forge, with its names as reported by the API."""
 
     host: Host
     owner: str
@@ -37,69 +37,93 @@ class RepositoryPlace:
 
     @property
     def full_name(self) -> str:
-        """The name with its owner, such as `acme/app`."""
+        """The name including the owner, such as `acme/app`."""
         return f"{self.owner}/{self.name}"
 
     @property
     def hosted_name(self) -> str:
-        """The name with its host in lower case, such as `github.com/acme/app`: that of policies and of bound values."""
+        """The lower-case name including the host, such as `github.com/acme/app`, as used in policies and secret
+        bindings.
+        """
         return f"{self.host.name}/{self.full_name}".lower()
 
     @property
     def known_as(self) -> str:
-        """Its name in the coterie: for github.com that of a watched clone, so that both are one."""
+        """The name in the coterie. On github.com it equals the name of a watched clone, so both count as one
+        repository.
+        """
         return self.full_name if self.host.name == "github.com" else self.hosted_name
 
 
 @dataclass(frozen=True, slots=True)
 class Mirrors:
-    """The copies below `folder`."""
+    """The mirrors stored under `directory`."""
 
     folder: Path
 
-    async def fetch(self, place: RepositoryPlace, token: Token | None) -> Repository:
-        """The copy, with all branches and tags as they are at the host now. Raises Unreadable."""
-        if not all(_NAME.fullmatch(name) and name.strip(".") for name in (place.owner, place.name)):
-            raise Unreadable(f"{place.full_name!r} is no name of a repository", "rename it")
-        git_dir = self.folder / place.host.name.replace("/", "+") / place.owner.lower() / f"{place.name.lower()}.git"
-        url = f"{place.host.web}/{place.full_name}.git"
-        ours = [word for setting in _OURS for word in ("-c", setting)]
+    async def fetch(self, repository: RepositoryPlace, token: Token | None) -> Repository:
+        """Fetch all branches and tags into the repository's mirror, and return it. Raise GitReadError on failure."""
+        if not all(_NAME.fullmatch(name) and name.strip(".") for name in (repository.owner, repository.name)):
+            raise Unreadable(f"invalid repository name {repository.full_name!r}", "rename the repository")
+        git_dir = (
+            self.folder
+            / repository.host.name.replace("/", "+")
+            / repository.owner.lower()
+            / f"{repository.name.lower()}.git"
+        )
+        url = f"{repository.host.web}/{repository.full_name}.git"
+        config_args = [argument for setting in _OURS for argument in ("-c", setting)]
         try:
             if not (git_dir / "HEAD").exists():
                 git_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
                 await git("init", "--quiet", "--bare", "--template=", str(git_dir), timeout_s=LOCAL_S_MAX)
-            there = f"--git-dir={git_dir}"
-            await git(there, "symbolic-ref", "HEAD", BRANCH + place.default_branch, timeout_s=LOCAL_S_MAX)
+            git_dir_arg = f"--git-dir={git_dir}"
+            await git(git_dir_arg, "symbolic-ref", "HEAD", BRANCH + repository.default_branch, timeout_s=LOCAL_S_MAX)
             fetch = ("fetch", "--quiet", "--prune", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules")
             await git(
-                *ours, there, *fetch, "--", url, *_REFS, timeout_s=FETCH_S_MAX, env=_with_token(place.host, token)
+                *config_args,
+                git_dir_arg,
+                *fetch,
+                "--",
+                url,
+                *_REFS,
+                timeout_s=FETCH_S_MAX,
+                env=_with_token(repository.host, token),
             )
-            os.utime(git_dir)  # it is in use, whatever git wrote there
+            os.utime(git_dir)  # mark the mirror as used, even if Git wrote nothing
         except GitFailed as error:
-            said = token.hidden_in(str(error)) if token else str(error)
-            raise Unreadable(f"{place.hosted_name}: {said}", "may the token read its contents?") from None
+            message = token.hidden_in(str(error)) if token else str(error)
+            raise Unreadable(
+                f"{repository.hosted_name}: {message}", "check that the token may read the repository's contents"
+            ) from None
         except OSError as error:
-            raise UserError(f"{git_dir}: {error.strerror}", "is the disk full?") from None
+            raise UserError(f"{git_dir}: {error.strerror}", "check the free disk space") from None
         return Repository(git_dir)
 
     def forget_unused(self, before_s: float) -> None:
-        """Removes copies into which nobody has fetched since a Unix time; they can be had again. Raises DiskFailed."""
+        """Delete the mirrors not fetched since the Unix time `before_s`. They can be fetched again. Raise
+        DiskFailed.
+        """
         with disk_errors(self.folder):
             for git_dir in self.folder.glob("*/*/*.git"):
                 if git_dir.stat().st_mtime < before_s:
-                    git_dir.rename(git_dir.with_suffix(_GONE))  # at once, for who looks for it now
-            for gone in self.folder.glob(f"*/*/*{_GONE}"):
-                remove_tree(gone)
+                    # atomic, so a concurrent fetch never sees a partial mirror.
+                    git_dir.rename(git_dir.with_suffix(_GONE))
+            for deleted_dir in self.folder.glob(f"*/*/*{_GONE}"):
+                remove_tree(deleted_dir)
 
 
 def _with_token(host: Host, token: Token | None) -> Mapping[str, str]:
-    """The environment in which git shows the token to this host alone; command lines can be read by all users."""
+    """Return environment variables that make Git send the token to this host only.
+
+    The token must not be on the command line, which all users can read.
+    """
     if token is None:
         return {}
-    pair = f"x-access-token:{token.value}" if host.kind == "github" else f"{token.value}:x-oauth-basic"
-    known = int(os.environ.get("GIT_CONFIG_COUNT") or 0)
+    credentials = f"x-access-token:{token.value}" if host.kind == "github" else f"{token.value}:x-oauth-basic"
+    index = int(os.environ.get("GIT_CONFIG_COUNT") or 0)
     return {
-        "GIT_CONFIG_COUNT": str(known + 1),
-        f"GIT_CONFIG_KEY_{known}": f"http.{host.web}/.extraHeader",
-        f"GIT_CONFIG_VALUE_{known}": f"Authorization: Basic {base64.b64encode(pair.encode()).decode()}",
+        "GIT_CONFIG_COUNT": str(index + 1),
+        f"GIT_CONFIG_KEY_{index}": f"http.{host.web}/.extraHeader",
+        f"GIT_CONFIG_VALUE_{index}": f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}",
     }

@@ -1,8 +1,7 @@
-"""Keeps what was seen of a repository as notes in the clock: whoever looks next finds there which commits are new.
+"""The last seen refs of a repository, stored as notes in the clock so that any member can tell which commits are new.
 
-Under the topic of a repository stands the commit of each ref that is allowed here, by its full name. Beside them stands
-each pattern of `allow` by which refs were looked at: what is there when a pattern is new starts nothing, and what comes
-later does.
+A repository's topic maps the full name of each allowed ref to its commit. It also has a note for each `allow` pattern
+that has been applied. Commits that already exist when a pattern is first applied trigger nothing, but later ones do.
 """
 
 from collections.abc import Collection, Mapping
@@ -14,12 +13,12 @@ from coterie_protocols.policy import allows_found
 from coterie_protocols.scheduling.notes import Noted
 
 KEY_CHARS_MAX: Final = 256
-"""Refs with a longer name are left alone: notes have no room for them."""
+"""The maximum length of a note key. Refs with longer names are ignored."""
 _REF: Final = "refs/"
 
 
 def topic_of(repository: str) -> str:
-    """The topic of the notes on a repository with its host."""
+    """Return the note topic of a repository, given its name including the host."""
     return f"repository {repository}"[:KEY_CHARS_MAX]
 
 
@@ -29,9 +28,9 @@ def _key_of(pattern: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RefNews:
-    """The allowed refs of a repository as they were and as they are, and what to note once the pushes have their runs.
+    """A repository's allowed refs before and after, and the notes to write once the pushes have been submitted.
 
-    A ref that is new by a new pattern stands in `before` with the commit that it has now.
+    A ref that is matched only by a new pattern appears in `before` with its current commit.
     """
 
     before: Refs
@@ -39,25 +38,25 @@ class RefNews:
     notes: Mapping[str, str]
 
     def notes_without(self, refs: Collection[str]) -> dict[str, str]:
-        """The notes but for those on some refs, which have to be looked at again."""
+        """Return the notes except those for `refs`, which have to be retried."""
         return {key: text for key, text in self.notes.items() if key not in refs}
 
 
-def news(noted: Mapping[str, Noted], refs: Refs, allowed: Collection[str], repository: str, default: str) -> RefNews:
-    """Compares the refs of a repository with what was noted, as far as patterns in `allowed` name them."""
-    seen = {key: note.text for key, note in noted.items() if key.startswith(_REF)}
-    known = [pattern for pattern in allowed if _key_of(pattern) in noted]
-    now = {
+def news(recorded: Mapping[str, Noted], refs: Refs, allowed: Collection[str], repository: str, default: str) -> RefNews:
+    """Compare the refs that match the `allowed` patterns with the recorded notes."""
+    seen = {key: note.text for key, note in recorded.items() if key.startswith(_REF)}
+    applied_patterns = [pattern for pattern in allowed if _key_of(pattern) in recorded]
+    after = {
         ref: commit
         for ref, commit in refs.items()
         if len(ref) <= KEY_CHARS_MAX and allows_found(allowed, repository, ref, default)
     }
     before = {
         ref: seen.get(ref, commit)
-        for ref, commit in now.items()
-        if ref in seen or not allows_found(known, repository, ref, default)
+        for ref, commit in after.items()
+        if ref in seen or not allows_found(applied_patterns, repository, ref, default)
     }
-    notes = {ref: commit for ref, commit in now.items() if seen.get(ref) != commit}
+    notes = {ref: commit for ref, commit in after.items() if seen.get(ref) != commit}
     notes |= dict.fromkeys(seen.keys() - refs.keys(), "")
-    notes |= {_key_of(pattern): "1" for pattern in allowed if pattern not in known}
-    return RefNews(before, now, notes)
+    notes |= {_key_of(pattern): "1" for pattern in allowed if pattern not in applied_patterns}
+    return RefNews(before, after, notes)

@@ -1,4 +1,4 @@
-"""Visits repositories: fetches what is new into the copy here, and starts what it calls for."""
+"""Fetching of repositories into their mirrors, followed by the submission of the resulting runs."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,13 +15,13 @@ log = structlog.get_logger(__name__)
 
 
 def in_full(error: UserError) -> str:
-    """Tells what went wrong, and what to do about it."""
+    """Format an error's message together with its hint."""
     return f"{error.message} ({error.hint})" if error.hint else error.message
 
 
 @dataclass(slots=True)
 class Visit:
-    """The last visit to a repository. `problem` is why it has to be repeated, empty where all went well."""
+    """The last sync of a repository. `problem` is the error message if it failed and has to be retried."""
 
     place: RepositoryPlace
     at_ms: int = 0
@@ -31,34 +31,34 @@ class Visit:
 
 @dataclass(slots=True)
 class Visits:
-    """The last visit to each repository, by its name with the host."""
+    """The fetcher of repositories, with the result of each one's last sync by hosted name."""
 
     mirrors: Mirrors
     looking: LookingAfter
     wall_ms: Callable[[], int]
     known: dict[str, Visit] = field(default_factory=dict[str, Visit])
 
-    def forget(self, is_gone: Callable[[RepositoryPlace], bool]) -> None:
-        """Drops repositories that are gone, or that somebody else looks after from now on."""
-        for name, visit in tuple(self.known.items()):
-            if is_gone(visit.place):
+    def forget(self, should_release: Callable[[RepositoryPlace], bool]) -> None:
+        """Drop the state of repositories that no longer exist or that another member now watches."""
+        for name, state in tuple(self.known.items()):
+            if should_release(state.place):
                 del self.known[name]
-                self.looking.leave(visit.place)
+                self.looking.leave(state.place)
 
-    async def pay(self, place: RepositoryPlace, token: Token | None, *, has_duty: bool = True) -> bool:
-        """Visits a repository, after whoever is there already. False where it has to be repeated.
+    async def pay(self, repository: RepositoryPlace, token: Token | None, *, has_duty: bool = True) -> bool:
+        """Fetch and sync a repository, after any sync already in progress. Return False if it has to be retried.
 
-        Without the duty to look after it, this machine only starts what was pushed.
+        Unless `is_leader` is true, only start workflows for pushes and leave the registrations unchanged.
         """
-        visit = self.known.setdefault(place.hosted_name, Visit(place))
-        async with visit.turn:
-            visit.place = place
+        state = self.known.setdefault(repository.hosted_name, Visit(repository))
+        async with state.turn:
+            state.place = repository
             try:
-                await self.looking.look(place, await self.mirrors.fetch(place, token), has_duty=has_duty)
+                await self.looking.look(repository, await self.mirrors.fetch(repository, token), has_duty=has_duty)
                 problem = ""
-            except UserError as error:  # a broken repository stops no other
+            except UserError as error:  # a broken repository must not block the others
                 problem = in_full(error)
-            if problem and problem != visit.problem:
-                log.warning("a repository cannot be looked after", repository=place.hosted_name, reason=problem)
-            visit.problem, visit.at_ms = problem, self.wall_ms()
+            if problem and problem != state.problem:
+                log.warning("cannot sync repository", repository=repository.hosted_name, reason=problem)
+            state.problem, state.at_ms = problem, self.wall_ms()
         return not problem

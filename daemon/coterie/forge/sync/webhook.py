@@ -1,4 +1,6 @@
-"""Takes signed deliveries of GitHub, Gitea and Forgejo, which only shorten the wait: nothing is believed but who wrote.
+"""A receiver for signed webhook deliveries from a forge.
+
+A delivery only triggers an early fetch of the repository that it names. Its commits are not trusted.
 
 Source: docs.github.com, "Validating webhook deliveries" and "Best practices for using webhooks".
 """
@@ -16,7 +18,7 @@ from coterie.runner.service.http import HttpRequest, RequestRefused, Response, s
 from coterie_protocols.bounded_cache import BoundedCache
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
-"""GitHub sends up to 25 MiB. What is refused here, the next look finds: strangers must not fill the memory."""
+"""A memory limit for untrusted senders. GitHub sends up to 25 MiB; the next poll picks up any rejected push."""
 DELIVERIES_MAX: Final = 10_000
 WAITING_MAX: Final = 256
 SECRET: Final = "COTERIE_WEBHOOK_SECRET"
@@ -24,20 +26,20 @@ _ACCEPTED: Final = Response(202, body=b"thanks\n")
 
 
 def signature(secret: bytes, body: bytes) -> str:
-    """The signature of a body, in hex."""
+    """Return the HMAC-SHA256 signature of a body in hexadecimal."""
     return hmac.new(secret, body, hashlib.sha256).hexdigest()
 
 
 def is_signed(secret: bytes, headers: Mapping[str, str], body: bytes) -> bool:
-    """Was the body signed with the secret? Compares in constant time. Names of headers are in lower case."""
-    right = signature(secret, body)
-    told = headers.get("x-hub-signature-256", "").removeprefix("sha256=") or headers.get("x-gitea-signature", "")
-    return hmac.compare_digest(right.encode(), told.encode())
+    """Verify the body's signature in constant time. Header names must be in lower case."""
+    expected = signature(secret, body)
+    received = headers.get("x-hub-signature-256", "").removeprefix("sha256=") or headers.get("x-gitea-signature", "")
+    return hmac.compare_digest(expected.encode(), received.encode())
 
 
 @dataclass(slots=True)
 class Webhook:
-    """The server. `pushed` gets the payload of each push, once, after its sender has had the answer."""
+    """The webhook server. `on_push` is called once with the payload of each push, after the response has been sent."""
 
     secret: bytes
     pushed: Callable[[Mapping[str, Any]], Awaitable[None]]
@@ -47,11 +49,13 @@ class Webhook:
     last_ms: int = 0
     _known: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
     _waiting: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
-    """The newest push of each repository that nobody has looked at yet."""
+    """The latest unprocessed push of each repository."""
     _news: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serves until cancelled; starts with its port. Raises OSError where the address cannot be had."""
+        """Serve until cancelled, and report the port through `task_status`. Raise OSError if the address cannot be
+        bound.
+        """
         listeners = await trio.open_tcp_listeners(port, host=host)
         task_status.started(listeners[0].socket.getsockname()[1])
         async with trio.open_nursery() as nursery:
@@ -63,15 +67,17 @@ class Webhook:
                     await self.pushed(self._waiting.pop(next(iter(self._waiting))))
 
     async def answer(self, request: HttpRequest) -> Response:
-        """Answers one delivery. Raises RequestRefused where it has no right signature."""
+        """Handle one delivery. Reject it with an error if it is too large, malformed or not correctly signed."""
         body = bytearray()
         async for chunk in request.body:
             body += chunk
             if len(body) > BODY_BYTES_MAX:
-                raise RequestRefused(413, "too-large", f"more than {BODY_BYTES_MAX} bytes")
+                raise RequestRefused(413, "too-large", f"the request body exceeds {BODY_BYTES_MAX} bytes")
         if request.method != "POST" or not is_signed(self.secret, request.headers, bytes(body)):
             self.refused += 1
-            raise RequestRefused(401, "not-signed", "a delivery is signed with the secret that this machine has")
+            raise RequestRefused(
+                401, "not-signed", "a delivery must be a POST request signed with this machine's webhook secret"
+            )
         delivery = request.headers.get("x-github-delivery") or request.headers.get("x-gitea-delivery", "")
         self.taken, self.last_ms = self.taken + 1, self.wall_ms()
         if delivery in self._known:
@@ -86,12 +92,14 @@ class Webhook:
             payload: object = json.loads(body)
         except (ValueError, RecursionError):
             payload = None
-        told = cast("dict[str, Any]", payload) if isinstance(payload, dict) else {}
-        repository: object = told.get("repository")
+        event = cast("dict[str, Any]", payload) if isinstance(payload, dict) else {}
+        repository: object = event.get("repository")
         if not isinstance(repository, dict):
             raise RequestRefused(
-                400, "malformed", "no push in JSON: choose application/json as the webhook's content type"
+                400,
+                "malformed",
+                "the body is not a push event in JSON: set the webhook's content type to application/json",
             )
-        if len(self._waiting) < WAITING_MAX:  # the next look finds all others
-            self._waiting[str(cast("dict[str, Any]", repository).get("full_name"))] = told
+        if len(self._waiting) < WAITING_MAX:  # the next poll picks up any dropped pushes
+            self._waiting[str(cast("dict[str, Any]", repository).get("full_name"))] = event
             self._news.set()
