@@ -1,4 +1,4 @@
-"""Judges how a daemon and its coterie fare, for the page and `coterie doctor`: what is not well, and what helps."""
+"""Health checks of a daemon and its coterie, with suggested fixes, for the dashboard and `coterie doctor`."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -17,14 +17,14 @@ from coterie.peer.peer import TWIN_HINT
 from coterie.sandbox.processes.limits import size_text
 
 CLOCK_WRONG_S: Final = 60.0
-"""The difference from which on a clock is wrong: the measured one includes the way of an announcement."""
+"""The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
 
-GITHUB: Final = "see: coterie github status"
+GITHUB: Final = "run `coterie github status`"
 
 
 @dataclass(frozen=True, slots=True)
 class CheckView:
-    """A finding: the thing that was looked at, its state, and for all but `ok` a remedy."""
+    """The result of one health check. `fix` suggests a remedy unless the level is `ok`."""
 
     name: str
     level: Literal["ok", "warn", "fail"]
@@ -34,7 +34,7 @@ class CheckView:
 
 @dataclass(frozen=True, slots=True)
 class ChecksView:
-    """All findings."""
+    """The results of all health checks."""
 
     checks: tuple[CheckView, ...]
     schema: Literal["coterie.checks/1"] = "coterie.checks/1"
@@ -42,7 +42,7 @@ class ChecksView:
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """Looks at a daemon, and at those parts of it that there are."""
+    """The health checks of a daemon and of its optional components."""
 
     daemon: Daemon
     report: Callable[[], NetworkReport] | None = None
@@ -50,14 +50,13 @@ class Checks:
     notifying: Notifying | None = None
 
     def look(self) -> ChecksView:
-        """Makes all checks, now."""
         return ChecksView(tuple(self._all()))
 
     def _all(self) -> Iterator[CheckView]:
         status, members = self.daemon.status(), self.daemon.members()
         if status.twin:
-            told = f"another machine has the key of this one: {status.twin}; both take nothing new"
-            yield CheckView("same key", "fail", told, TWIN_HINT)
+            message = f"another machine is using this machine's key: {status.twin}; neither accepts new jobs"
+            yield CheckView("same key", "fail", message, TWIN_HINT)
         if status.isolation is not None:
             yield isolation_check(status.isolation)
         yield from draining_checks(members)
@@ -74,103 +73,119 @@ class Checks:
             yield from reach_checks(judge(self.report(), others), everybody=status.connected == others)
         yield clock_check(self.daemon.clock())
         if status.found_bytes:
-            told = f"{size_text(status.found_bytes)} of earlier runs stay until you decide"
-            yield CheckView("old files", "warn", told, "`coterie disk free` lets them go by age, `keep: all` keeps all")
+            message = (
+                f"{size_text(status.found_bytes)} of files from earlier runs are retained until you choose what to do"
+            )
+            yield CheckView(
+                "old files",
+                "warn",
+                message,
+                "run `coterie disk free` to expire them by age, or set `keep: all` to retain them",
+            )
 
     def _secrets(self, triggers: Triggers) -> Iterator[CheckView]:
-        """While a repository is watched, whoever can push there reads what is open to all."""
-        watched = [each.repository for each in triggers.watching.watched()]
-        secrets = [each for each in self.daemon.kept("secrets").list() if not each.repository]
-        ruled = {each.name for each in self.daemon.environments.list() if not each.repository}
-        names = sorted({each.name for each in secrets if each.environment not in ruled})
+        """Warn about secrets that are not bound to a repository, since anyone who can push to a watched one can read
+        them.
+        """
+        watched = [item.repository for item in triggers.watching.watched()]
+        secrets = [item for item in self.daemon.kept("secrets").list() if not item.repository]
+        protected_environments = {item.name for item in self.daemon.environments.list() if not item.repository}
+        names = sorted({item.name for item in secrets if item.environment not in protected_environments})
         if watched and names:
-            told = f"{', '.join(names)}: open to whoever can push to {', '.join(watched)}"
-            fix = "coterie secret set NAME --repository REPO, then: coterie secret remove NAME"
-            yield CheckView("secrets", "warn", told, fix)
+            message = f"{', '.join(names)}: readable by anyone who can push to {', '.join(watched)}"
+            fix = "run `coterie secret set NAME --repository REPO`, then `coterie secret remove NAME`"
+            yield CheckView("secrets", "warn", message, fix)
         elif watched:
-            yield CheckView("secrets", "ok", "none is open to all repositories and branches")
+            yield CheckView("secrets", "ok", "no secret is available to all repositories and branches")
 
 
 def isolation_check(isolation: IsolationView) -> CheckView:
-    """The level that jobs get; a warning where a better one is denied, and a failure where none may run."""
+    """Report the isolation level of jobs. Warn if a stronger level is unavailable, and fail if no job can run."""
     if isolation.problem:
         level: Literal["warn", "fail"] = "fail" if isolation.level == "none" else "warn"
         return CheckView("isolation", level, f"{isolation.level}: {isolation.problem}", isolation.remedy)
     if isolation.refused:
-        why = [f"{better} does not work here: {reason}" for better, reason in isolation.refused.items()]
-        return CheckView("isolation", "warn", "; ".join([isolation.level, *why]), isolation.remedy)
+        reasons = [
+            f"{stronger_level} is unavailable on this machine: {reason}"
+            for stronger_level, reason in isolation.refused.items()
+        ]
+        return CheckView("isolation", "warn", "; ".join([isolation.level, *reasons]), isolation.remedy)
     return CheckView("isolation", "ok", f"{isolation.level}: {isolation.meaning}")
 
 
 def draining_checks(members: Sequence[MemberView]) -> Iterator[CheckView]:
-    """Names the machines that take nothing new."""
-    draining = [each for each in members if each.draining and each.state in ("self", "alive")]
-    if any(each.state == "self" for each in draining):
-        yield CheckView("draining", "warn", "this machine takes nothing new", "until: coterie peer drain --end")
-    if others := [each.name for each in draining if each.state != "self"]:
-        told = f"others that take nothing new: {listed(others)}"
-        yield CheckView("draining", "warn", told, "see `coterie status` there")
+    """Report the members that are draining."""
+    draining = [member for member in members if member.draining and member.state in ("self", "alive")]
+    if any(member.state == "self" for member in draining):
+        yield CheckView("draining", "warn", "this machine is draining", "to resume, run `coterie peer drain --end`")
+    if others := [member.name for member in draining if member.state != "self"]:
+        message = f"other members are draining: {listed(others)}"
+        yield CheckView("draining", "warn", message, "run `coterie status` on those machines")
 
 
 def members_check(members: Sequence[MemberView]) -> CheckView:
-    """Are the others there?"""
-    others = [each for each in members if each.state != "self"]
-    connected = sum(each.connected for each in others)
-    told = f"{connected} of {len(others)} others connected"
-    if away := [each.name for each in others if each.state in ("gone", "suspect")]:
-        return CheckView("members", "warn", f"{told}; away: {listed(away)}", "start them, or look at their network")
+    """Report whether the other members are online and connected."""
+    others = [member for member in members if member.state != "self"]
+    connected = sum(member.connected for member in others)
+    message = f"{connected} of {len(others)} other members connected"
+    if offline := [member.name for member in others if member.state in ("gone", "suspect")]:
+        return CheckView(
+            "members", "warn", f"{message}; offline: {listed(offline)}", "start them, or check their network"
+        )
     if others and not connected:
-        fix = "look at firewalls, and at the addresses in `coterie status`"
-        return CheckView("members", "warn", told, fix)
-    return CheckView("members", "ok", told if others else "alone; bring others in with `coterie invite`")
+        fix = "check the firewalls and the addresses in `coterie status`"
+        return CheckView("members", "warn", message, fix)
+    return CheckView("members", "ok", message if others else "no other members; add one with `coterie invite`")
 
 
 def time_check(members: Sequence[MemberView]) -> Iterator[CheckView]:
-    """Compares clocks, by which invitations end and schedules begin. Acts of connected members tell of theirs."""
-    known = [each.ahead_s for each in members if each.connected and each.ahead_s is not None]
-    if not known:
+    """Compare the system time with that of connected members. Invitation expiry and schedules depend on it."""
+    offsets = [member.ahead_s for member in members if member.connected and member.ahead_s is not None]
+    if not offsets:
         return
-    ahead_s = min(median_low(known), median_high(known), key=abs)  # where members differ, most of them are right
+    ahead_s = min(median_low(offsets), median_high(offsets), key=abs)  # if members disagree, trust the majority
     if abs(ahead_s) < CLOCK_WRONG_S:
-        yield CheckView("time", "ok", "as the others have it")
+        yield CheckView("time", "ok", "in sync")
         return
-    told = f"this machine's clock is {duration(abs(ahead_s))} {'behind' if ahead_s > 0 else 'ahead of'} the others'"
-    yield CheckView("time", "warn", told, "have it set: timedatectl set-ntp true (or look at theirs)")
+    message = (
+        f"this machine's clock is {duration(abs(ahead_s))} {'behind' if ahead_s > 0 else 'ahead of'} the other members"
+    )
+    yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other members' clocks")
 
 
 def repositories_checks(discovery: DiscoveryView) -> Iterator[CheckView]:
-    """Names the places that could not be asked for workflows and jobs."""
-    places = [(each.owner, each.problem) for each in discovery.owners]
-    places += [(each.repository, each.problem) for each in discovery.repositories]
-    places += [(each.address, each.problem) for each in (discovery.webhook,) if each is not None]
-    for place, problem in places:
+    """Report the owners, repositories, webhook and runner queues that have errors."""
+    sources = [(view.owner, view.problem) for view in discovery.owners]
+    sources += [(view.repository, view.problem) for view in discovery.repositories]
+    sources += [(view.address, view.problem) for view in (discovery.webhook,) if view is not None]
+    for source, problem in sources:
         if problem:
-            yield CheckView("repositories", "warn", f"{place}: {problem}", GITHUB)
-    if places and not any(problem for _, problem in places):
-        yield CheckView("repositories", "ok", "all could be looked at")
+            yield CheckView("repositories", "warn", f"{source}: {problem}", GITHUB)
+    if sources and not any(problem for _, problem in sources):
+        yield CheckView("repositories", "ok", "all were polled successfully")
     for queue in discovery.runner_queues:
         problem = queue.problem
         if queue.is_unread:
-            problem = f"not read for {queue.silent_s or 0:.0f} s: {problem or 'no answer'}"
+            problem = f"not responding for {queue.silent_s or 0:.0f} s: {problem or 'no response'}"
         if problem:
             yield CheckView(
-                "runners", "warn", f"{queue.place} ({queue.label}): {problem}", "see: coterie github status"
+                "runners", "warn", f"{queue.place} ({queue.label}): {problem}", "run `coterie github status`"
             )
 
 
-def notifications_checks(told: NotificationsView) -> Iterator[CheckView]:
-    """Names the targets and pings that could not be told of workflows."""
-    targets: tuple[TargetView | PingView, ...] = (*told.targets, *told.pings)
-    for each in targets:
-        if each.problem:
-            yield CheckView("notifications", "warn", f"{each.target}: {each.problem}", each.hint)
-    if targets and not any(each.problem for each in targets):
-        names = ", ".join(dict.fromkeys(each.target for each in targets))
-        yield CheckView("notifications", "ok", f"go to {names}")
+def notifications_checks(status: NotificationsView) -> Iterator[CheckView]:
+    """Report the notification targets and pings whose delivery failed."""
+    targets: tuple[TargetView | PingView, ...] = (*status.targets, *status.pings)
+    for target in targets:
+        if target.problem:
+            yield CheckView("notifications", "warn", f"{target.target}: {target.problem}", target.hint)
+    if targets and not any(target.problem for target in targets):
+        names = ", ".join(dict.fromkeys(target.target for target in targets))
+        yield CheckView("notifications", "ok", f"sent to {names}")
 
 
 def reach_checks(verdict: Verdict, everybody: bool) -> Iterator[CheckView]:
-    """Can others connect? With a connection to everybody it does not matter that some could not."""
+    """Report whether other members can connect. Problems are ignored while all members are connected."""
     if everybody or verdict.reach in ("anywhere", "likely", "relayed"):
         yield CheckView("network", "ok", verdict.how)
         return
@@ -179,8 +194,8 @@ def reach_checks(verdict: Verdict, everybody: bool) -> Iterator[CheckView]:
 
 
 def clock_check(clock: ClockView) -> CheckView:
-    """Are all events there that others name?"""
+    """Report whether any events are waiting for missing parents."""
     if clock.pending:
-        told = f"{count(clock.pending, 'event')} wait for others"
-        return CheckView("clock", "warn", told, "see that a peer that has them is up")
+        message = f"{count(clock.pending, 'event')} waiting for missing parent events"
+        return CheckView("clock", "warn", message, "make sure that a peer with the missing events is online")
     return CheckView("clock", "ok", f"{count(clock.events, 'event')}, {count(len(clock.heads), 'head')}")

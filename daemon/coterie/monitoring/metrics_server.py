@@ -1,4 +1,4 @@
-"""Serves the metrics on a TCP port, since Prometheus reads no Unix sockets. Who has the token may read them alone."""
+"""A TCP server for metrics, since Prometheus cannot scrape Unix sockets. Its token grants access to metrics only."""
 
 import hmac
 import secrets
@@ -21,36 +21,36 @@ TOKEN_BYTES: Final = 32
 TOKEN_CHARS_MIN: Final = 16
 PATH: Final = "/metrics"
 _CLOSE: Final = {"connection": "close"}
-"""Each look has a connection of its own: most are a quarter of a minute apart."""
-_NO_TOKEN: Final = Response(
-    401, {"www-authenticate": "Bearer", **_CLOSE}, b"the token of this daemon's metrics is wanted\n"
-)
-_NOT_HERE: Final = Response(404, _CLOSE, b"here is nothing but GET /metrics\n")
+"""Each scrape uses a new connection, since scrapes are typically 15 s apart."""
+_NO_TOKEN: Final = Response(401, {"www-authenticate": "Bearer", **_CLOSE}, b"this daemon's metrics token is required\n")
+_NOT_HERE: Final = Response(404, _CLOSE, b"only GET /metrics is supported\n")
 
 log = structlog.get_logger(__name__)
 
 
 def read_token(file: Path | None, data_dir: Path) -> str:
-    """The token in `file`, else that in the data directory, which is made where there is none. Raises UserError."""
+    """Read the token from `file`, or else from the data directory, creating it there if needed. Raise UserError."""
     path = file or data_dir / TOKEN_FILE
     if file is None and not path.exists():
         write_file_durably(path, f"{secrets.token_urlsafe(TOKEN_BYTES)}\n".encode(), mode=0o600)
     try:
         token = path.read_text("ascii").strip()
     except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not in ASCII"
-        raise UserError(f"the token for the metrics cannot be read from {path}: {reason}", _MAKE_ONE) from error
+        reason = error.strerror if isinstance(error, OSError) else "the file is not ASCII"
+        raise UserError(f"cannot read the metrics token from {path}: {reason}", _MAKE_ONE) from error
     if len(token) < TOKEN_CHARS_MIN:
-        raise UserError(f"the token in {path} has less than {TOKEN_CHARS_MIN} characters", _MAKE_ONE)
+        raise UserError(f"the token in {path} is shorter than {TOKEN_CHARS_MIN} characters", _MAKE_ONE)
     return token
 
 
-_MAKE_ONE: Final = "make one: openssl rand -hex 32 > FILE; or leave `metrics.token_file` out, and the daemon makes one"
+_MAKE_ONE: Final = "run `openssl rand -hex 32 > FILE`, or unset `metrics.token_file` to let the daemon generate one"
 
 
 @dataclass(frozen=True, slots=True)
 class MetricsPort:
-    """The server. `address` is HOST:PORT; `certificate` and `key` are files in PEM, or both None for plain HTTP."""
+    """The metrics server. `address` is HOST:PORT. `certificate` and `key` are PEM files, or both None for plain
+    HTTP.
+    """
 
     address: str
     token: str = field(repr=False)
@@ -59,23 +59,23 @@ class MetricsPort:
     key: Path | None = None
 
     def check(self) -> None:
-        """Raises UserError where the certificate cannot be used."""
+        """Raise UserError if the certificate cannot be loaded."""
         try:
             self._tls()
         except OSError as error:
             reason = error.strerror or str(error)
             raise UserError(
-                f"the certificate of the metrics cannot be used: {reason}",
-                f"see `metrics` in the settings: {self.certificate} and {self.key}",
+                f"cannot load the metrics certificate: {reason}",
+                f"check the `metrics` settings: {self.certificate} and {self.key}",
             ) from error
 
     async def run(self, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serves until cancelled; starts with its port. An address that cannot be had is told in the log."""
+        """Serve until cancelled, and report the port through `task_status`. If binding fails, log it and report 0."""
         host, _, port = self.address.rpartition(":")
         try:
             listeners = await trio.open_tcp_listeners(int(port), host=host.strip("[]"))
         except OSError as error:
-            log.warning("nobody can read the metrics", address=self.address, reason=error.strerror)
+            log.warning("cannot start the metrics server", address=self.address, reason=error.strerror)
             task_status.started(0)
             return
         task_status.started(listeners[0].socket.getsockname()[1])
@@ -83,9 +83,9 @@ class MetricsPort:
 
     def _secured(self, stream: trio.SocketStream) -> trio.abc.Stream | None:
         try:
-            tls = self._tls()  # anew each time: certificates are renewed while the daemon runs
+            tls = self._tls()  # reloaded for each connection, to pick up renewed certificates
         except OSError as error:
-            log.warning("the certificate of the metrics cannot be used", reason=error.strerror or str(error))
+            log.warning("cannot load the metrics certificate", reason=error.strerror or str(error))
             return None
         return stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
 
@@ -93,13 +93,14 @@ class MetricsPort:
         if self.certificate is None:
             return None
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        context.load_cert_chain(self.certificate, self.key, password="")  # or it would ask at the terminal for one
+        # The empty password prevents a terminal prompt.
+        context.load_cert_chain(self.certificate, self.key, password="")
         return context
 
     async def answer(self, request: HttpRequest) -> Response:
-        """The metrics, for who has the token."""
-        told = request.headers.get("authorization", "")
-        if not hmac.compare_digest(told.encode(), f"Bearer {self.token}".encode()):
+        """Return the metrics if the request carries the token."""
+        authorization = request.headers.get("authorization", "")
+        if not hmac.compare_digest(authorization.encode(), f"Bearer {self.token}".encode()):
             return _NO_TOKEN
         if (request.method, request.path) != ("GET", PATH):
             return _NOT_HERE

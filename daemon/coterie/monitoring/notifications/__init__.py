@@ -1,4 +1,4 @@
-"""Tells people outside of the coterie when workflows begin to fail, and when they are fixed.
+"""Notifications to external services when a workflow starts failing and when it is fixed.
 
-Reads runs and never changes them: what cannot be sent fails no run, and delays none.
+This package only reads runs, so a failed notification never fails or delays a run.
 """

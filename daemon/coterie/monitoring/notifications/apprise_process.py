@@ -1,7 +1,7 @@
-"""Sends one message by Apprise: a process of its own, since the library is large and waits for networks.
+"""A subprocess that sends one message with Apprise, which is a large library that blocks on network I/O.
 
-It reads {"address", "title", "message", "is_bad_news"} as JSON from standard input, and writes {"problem"}, which is
-empty if the message arrived.
+It reads {"address", "title", "message", "is_bad_news"} as JSON from standard input and writes {"problem"}, which is
+empty if the message was delivered.
 """
 
 import json
@@ -14,16 +14,16 @@ from typing import Any, Final
 import apprise
 
 SEND_S_MAX: Final = 30.0
-NO_SERVICE: Final = "Apprise knows no such address; it lists them at https://appriseit.com/services"
+NO_SERVICE: Final = "Apprise does not support this URL; see https://appriseit.com/services"
 SHOW_MARKDOWN: Final = frozenset(("Discord", "Fluxer", "Guilded", "Mattermost", "Revolt", "Ryver"))
-"""Services that take text as it is, and show it as markdown. For all others Apprise escapes what has to be."""
+"""Services that render plain text as Markdown. For all others, Apprise does the necessary escaping."""
 _SIGN: Final = re.compile(r"[\\`*_\[\]~|#>]")
 _UNCALLED: Final = "@\u200b"
-"""Has no width, and lets no name be called: `@everyone` is a word then."""
+"""An at sign followed by a zero-width space, which disables mentions such as `@everyone`."""
 
 
 def problem_with(message: Mapping[str, Any]) -> str:
-    """Sends the message, and says what went wrong."""
+    """Send the message. Return an error description, or an empty string on success."""
     asset = apprise.AppriseAsset(app_id="Coterie", app_desc="Coterie", app_url="", async_mode=False)
     service = apprise.Apprise.instantiate(message["address"], asset=asset)
     if service is None:
@@ -42,10 +42,10 @@ def problem_with(message: Mapping[str, Any]) -> str:
         body_format=apprise.NotifyFormat.TEXT,
         timeout=SEND_S_MAX,
     )
-    return "" if sent else " ".join(entry.message for entry in sent.logs()) or "the service did not take the message"
+    return "" if sent else " ".join(entry.message for entry in sent.logs()) or "the service rejected the message"
 
 
 if __name__ == "__main__":
-    with redirect_stdout(sys.stderr):  # whatever a plugin prints is no answer
+    with redirect_stdout(sys.stderr):  # keep plugin output out of the JSON response
         problem = problem_with(json.load(sys.stdin))
     json.dump({"problem": problem}, sys.stdout)

@@ -1,4 +1,4 @@
-"""Builds the content of a notification: the run, and each failed job with its error or last lines of output."""
+"""The content of a notification: the run, and each failed job with its error or last lines of output."""
 
 import re
 import shlex
@@ -23,28 +23,28 @@ LINES_MAX: Final = 8
 LINE_CHARS_MAX: Final = 300
 TEXT_CHARS_MAX: Final = 500
 STEP_CHARS_MAX: Final = 60
-"""A step without a name is called as the script that it runs."""
+"""The limit for step names. An unnamed step is named after its script, which can be long."""
 LOG_WAIT_S: Final = 5.0
-"""The time for a log that another machine has: a message comes without its lines rather than late."""
+"""The timeout for fetching a log from another machine. After that, the notification is sent without log lines."""
 END_BYTES: Final = 64 * 1024
-"""The end of a log that is searched."""
+"""The number of bytes at the end of a log that are searched."""
 _MARK: Final = re.compile(r"##\[\w+\]")
 _NO_TEXT: Final = re.compile(f"{COMMANDS}|{DIRECTIONS}")
 
 
 @dataclass(frozen=True, slots=True)
 class Explainer:
-    """Reads the runs of `daemon`; `name_of` has the names of its members."""
+    """A builder of summaries from the runs of `daemon`."""
 
     daemon: Daemon
     name_of: Callable[[PeerId], str]
 
     async def explained(self, change: ResultChange) -> ToldChange:
-        """Explains a change. Raises UserError where the run is forgotten."""
+        """Summarize a change of result. Raise UserError if the run has been pruned."""
         run = self.daemon.run(change.run)
         failed = find_failed_jobs(run) if change.result == "failed" else []
         steps = await self.daemon.steps(run.run, summaries=False) if failed else ()
-        short = run.run[:RUN_CHARS_SHOWN]
+        short_id = run.run[:RUN_CHARS_SHOWN]
         return ToldChange(
             result=change.result,
             title=one_line(run.workflow),
@@ -54,7 +54,7 @@ class Explainer:
             event=one_line(run.event),
             run=run.run,
             ended_at=run.ended_at,
-            command=f"coterie status {short}",
+            command=f"coterie status {short_id}",
             jobs=tuple([await self._job(run, diagnose_failure(job, steps)) for job in failed[:JOBS_MAX]]),
             jobs_left_out=max(0, len(failed) - JOBS_MAX),
         )
@@ -82,18 +82,18 @@ class Explainer:
                     async for chunk in chunks:
                         log += chunk
             except UserError:
-                return ()  # whoever has it is away, which the command for the whole log tells in full
-        printed = extract_step_output(run, failure, log.decode(errors="replace").split("\n"))
-        shown = [shortened(_MARK.sub("", plain(line), count=1), LINE_CHARS_MAX) for line in printed]
-        shown = [line for line in shown if line.strip() and line != failure.message]
-        return tuple(shown[-LINES_MAX:])
+                return ()  # the log's holder is offline; `coterie logs` reports the details
+        output = extract_step_output(run, failure, log.decode(errors="replace").split("\n"))
+        lines = [shortened(_MARK.sub("", plain(line), count=1), LINE_CHARS_MAX) for line in output]
+        lines = [line for line in lines if line.strip() and line != failure.message]
+        return tuple(lines[-LINES_MAX:])
 
 
 def plain(text: str) -> str:
-    """The text without what would command a terminal or turn its direction, and without halves of letters."""
+    """Remove terminal escape sequences and bidirectional controls, and replace unpaired surrogates."""
     return _NO_TEXT.sub("", text).encode("utf-8", "replace").decode()
 
 
 def one_line(text: str) -> str:
-    """A name or a reason as one line, which may be cut."""
+    """Convert text to a single printable line, truncating it if necessary."""
     return shortened(" ".join(plain(text).split()), TEXT_CHARS_MAX)

@@ -1,4 +1,4 @@
-"""The messages: as a document for programs, and as the text that people read."""
+"""Notification messages, as a JSON document for webhooks and as text for people."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -8,16 +8,16 @@ from typing import Final, Literal
 from coterie.monitoring.notifications.result_changes import Result
 
 CHANGES_MAX: Final = 10
-"""The changes in one message; of more the newest are told, and the number of the others."""
+"""The maximum number of changes per message. If there are more, the newest are listed and the rest are counted."""
 JOBS_MAX: Final = 3
-"""Failed jobs of a run that are explained."""
+"""The maximum number of failed jobs that are described per run."""
 HOUR_MAX: Final = 20
-"""Messages to one target in an hour; what comes then waits, and is joined."""
+"""The maximum number of messages per target and hour. Further changes are delayed and merged."""
 
 
 @dataclass(frozen=True, slots=True)
 class FailedJob:
-    """A job that failed: its first failed step, and the error that it pointed out, or else its last lines."""
+    """A failed job, with its first failed step and either the error that it reported or its last lines of output."""
 
     job: str
     machine: str
@@ -31,7 +31,7 @@ class FailedJob:
 
 @dataclass(frozen=True, slots=True)
 class ToldChange:
-    """A workflow that failed or is fixed. `title` is that of the run, `workflow` the path of the file."""
+    """A workflow that failed or was fixed. `title` is the run's title, and `workflow` is the file's path."""
 
     result: Result
     title: str
@@ -47,16 +47,17 @@ class ToldChange:
 
     @property
     def heading(self) -> str:
-        """The change in one line."""
+        """A one-line description of the change."""
         branch = self.ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
         return f"{self.title} {'failed' if self.result == 'failed' else 'is fixed'}{f' on {branch}' if branch else ''}"
 
 
 @dataclass(frozen=True, slots=True)
 class Notification:
-    """One message. `id` is the same if another machine sends the same once more.
+    """One message. If another machine sends the same message again, `id` is the same.
 
-    `changes_left_out` counts what `CHANGES_MAX` cut off; `waited_s` is how long `HOUR_MAX` held the message back.
+    `changes_left_out` counts the changes beyond `CHANGES_MAX`. `waited_s` is how long the hourly limit delayed the
+    message.
     """
 
     id: str
@@ -72,55 +73,55 @@ class Notification:
 
     @property
     def is_bad_news(self) -> bool:
-        """Did anything fail?"""
+        """Whether any workflow failed."""
         return any(change.result == "failed" for change in self.changes)
 
     def as_json(self) -> bytes:
-        """The document that webhooks get."""
+        """Return the webhook payload."""
         return json.dumps(asdict(self), ensure_ascii=False).encode("utf-8", "replace")
 
 
 def about_changes(
     id_: str, coterie: str, machine: str, changes: Sequence[ToldChange], left_out: int, waited_s: int
 ) -> Notification:
-    """The message about some changes, the last of them first."""
-    is_one = len(changes) == 1 and not left_out
-    lines = [line for change in changes for line in (*_lines_of(change, with_heading=not is_one), "")]
+    """Build the message for `changes`, which are ordered newest first."""
+    is_single = len(changes) == 1 and not left_out
+    lines = [line for change in changes for line in (*_lines_of(change, with_heading=not is_single), "")]
     if left_out:
-        lines += [f"{left_out} earlier ones are left out, since a message has {CHANGES_MAX} at most: coterie list"]
+        lines += [f"{left_out} earlier changes are omitted (at most {CHANGES_MAX} per message); see: coterie list"]
     if waited_s:
-        lines += [f"This waited for {waited_s // 60} min, since there are {HOUR_MAX} messages an hour at most."]
-    lines += [f"from {machine} of the coterie {coterie}"]
-    title = changes[0].heading if is_one else _counted(changes, left_out)
-    told = tuple(changes)
-    return Notification(id_, "changes", coterie, machine, title, "\n".join(lines), told, left_out, waited_s)
+        lines += [f"This message was delayed by {waited_s // 60} min (at most {HOUR_MAX} messages per hour)."]
+    lines += [f"sent by {machine} in coterie {coterie}"]
+    title = changes[0].heading if is_single else _counted(changes, left_out)
+    summaries = tuple(changes)
+    return Notification(id_, "changes", coterie, machine, title, "\n".join(lines), summaries, left_out, waited_s)
 
 
 def trial(id_: str, coterie: str, machine: str) -> Notification:
-    """The message by which `coterie notify test` tries a target."""
-    told = f"{machine} of the coterie {coterie} will write here when a workflow fails, and when it is fixed."
-    return Notification(id_, "test", coterie, machine, "Notifications work", told)
+    """Build the message that `coterie notify test` sends."""
+    message = f"{machine} in coterie {coterie} will notify you here when a workflow fails and when it is fixed."
+    return Notification(id_, "test", coterie, machine, "Notifications work", message)
 
 
 def _counted(changes: Sequence[ToldChange], left_out: int) -> str:
     failed = sum(change.result == "failed" for change in changes)
     fixed = len(changes) - failed
-    told = (
+    parts = (
         f"{failed} workflow{'s' * (failed != 1)} failed" if failed else "",
         f"{fixed} {'is' if fixed == 1 else 'are'} fixed" if fixed else "",
         f"{left_out} more changed" if left_out else "",
     )
-    return ", ".join(filter(None, told))
+    return ", ".join(filter(None, parts))
 
 
 def _lines_of(change: ToldChange, *, with_heading: bool) -> Iterator[str]:
-    where = ", ".join(filter(None, (change.workflow, change.event, change.repository)))
-    yield f"{change.heading} ({where})" if with_heading else where
+    context = ", ".join(filter(None, (change.workflow, change.event, change.repository)))
+    yield f"{change.heading} ({context})" if with_heading else context
     for job in change.jobs:
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""
-        place = f"{job.file}{f':{job.line}' if job.line else ''}: " if job.file else ""
-        yield f"job {job.job}{step}{machine}: {place}{job.reason}"
+        location = f"{job.file}{f':{job.line}' if job.line else ''}: " if job.file else ""
+        yield f"job {job.job}{step}{machine}: {location}{job.reason}"
         yield from (f"| {line}" for line in job.lines)
         yield f"see: {job.command}"
     if change.jobs_left_out:

@@ -1,7 +1,7 @@
-"""Tells one target what changed. One member does it for all that have the same target.
+"""Delivery of result changes to one target. One member sends on behalf of all members with the same target.
 
-What was told is noted in the clock once it was sent. So a member that is lost between the two costs one repetition, and
-nothing is left out. Where sending fails, another member has its turn.
+A change is recorded in the clock after it has been sent, so delivery is at least once: if a member crashes between the
+two steps, the message is repeated. If sending fails, another member takes over.
 """
 
 import hashlib
@@ -26,19 +26,19 @@ from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.replica.replica import Replica
 
 GATHER_S: Final = 5.0
-"""After a change: what fails together is told together. Meanwhile notes arrive of members that were cut off."""
+"""The delay after a change. It batches related failures and lets notes from partitioned members arrive."""
 APART_S: Final = 60.0
-"""Between two messages: what comes meanwhile is joined."""
+"""The minimum time between two messages. Changes in that interval are merged."""
 HOUR_S: Final = 3600.0
 AWAY_S: Final = 60.0
-"""The time for which this member leaves a target to others after sending failed; doubled each time."""
+"""How long this member leaves a target to other members after a failed delivery. It doubles with each failure."""
 AWAY_S_MAX: Final = 900.0
 RECENT_MS: Final = 3 * DAY_MS
-"""Older changes were missed by all members, and are no news any more."""
+"""The maximum age of a change that is still sent after all members missed it."""
 NOTE_TRIES: Final = 3
 NOTE_AGAIN_S: Final = 10.0
 SINCE: Final = "since"
-"""The key of the note on when the target was first looked after: what ended before is no news."""
+"""The note key for the time when the target was first used. Runs that finished earlier are ignored."""
 ID_CHARS: Final = 32
 
 log = structlog.get_logger(__name__)
@@ -46,16 +46,16 @@ log = structlog.get_logger(__name__)
 
 @dataclass(slots=True)
 class Pacing:
-    """Decides when the next message may go: soon after the first change, and not too often."""
+    """The timing of messages: soon after the first change, but within the rate limits."""
 
     sent: deque[float] = field(default_factory=lambda: deque[float](maxlen=HOUR_MAX))
 
     def due_at(self, changed_at: float) -> float:
-        """The time for what changed at `changed_at`."""
+        """Return when a change that occurred at `changed_at` may be sent."""
         return max(changed_at + GATHER_S, self.sent[-1] + APART_S if self.sent else -inf, self._hour_ends())
 
     def waited_s(self, changed_at: float, now: float) -> int:
-        """The seconds for which the limit of an hour held a message back; 0 where it did not."""
+        """Return the seconds by which the hourly limit delayed a message, or 0 if it did not."""
         return round(now - changed_at) if self._hour_ends() > changed_at + APART_S else 0
 
     def _hour_ends(self) -> float:
@@ -64,9 +64,9 @@ class Pacing:
 
 @dataclass(slots=True)
 class Notifier:
-    """Looks after one target; `topic` names it in the clock.
+    """The sender for one target, which `topic` identifies in the clock.
 
-    `problem` is that of the last try here, at `problem_ms`; empty if it went well.
+    `problem` is the error of this machine's last attempt, made at `problem_ms`. It is empty after a success.
     """
 
     topic: str
@@ -79,20 +79,20 @@ class Notifier:
     note: Callable[[str, Mapping[str, str]], Awaitable[None]]
     send: Callable[[Notification], Awaitable[str]]
     names: Callable[[], tuple[str, str]]
-    """The names of the coterie and of this machine."""
+    """Returns the names of the coterie and of this machine."""
     begun_ms: int
-    """The start of this daemon."""
+    """The time at which this daemon started."""
     wall_ms: Callable[[], int] = unix_ms
     holds: bool = False
     problem: str = ""
     problem_ms: int = 0
     _pending: dict[ResultChange, float] = field(default_factory=dict[ResultChange, float])
-    """The changes that are still to be told, each with the time at which this member learnt of it."""
+    """The unsent changes, each with the time at which this member learned of it."""
     _pacing: Pacing = field(default_factory=Pacing)
 
     async def run(self) -> None:
-        """Tells while this member holds the duty to, until cancelled."""
-        away_s = AWAY_S
+        """Send notifications whenever this member holds the singleton task, until cancelled."""
+        backoff_s = AWAY_S
         while True:
             async with self.duties.hold(self.topic):
                 self.holds = True
@@ -100,26 +100,26 @@ class Notifier:
                     await self._tell_until_it_fails()
                 finally:
                     self.holds = False
-                    self._pending.clear()  # whoever goes on finds them by itself
+                    self._pending.clear()  # the next holder recomputes them
             if self.problem:
-                await trio.sleep(away_s)
-                away_s = increase_backoff(away_s, AWAY_S, AWAY_S_MAX)
+                await trio.sleep(backoff_s)
+                backoff_s = increase_backoff(backoff_s, AWAY_S, AWAY_S_MAX)
             else:
-                away_s = AWAY_S
+                backoff_s = AWAY_S
 
     async def _tell_until_it_fails(self) -> None:
-        with self.watch() as news:
-            noted = self.replica.coterie.notes(self.topic)
-            since = noted[SINCE].text if SINCE in noted else ""
-            if not since.isdecimal():  # any member can write there
+        with self.watch() as watcher:
+            notes = self.replica.coterie.notes(self.topic)
+            since = notes[SINCE].text if SINCE in notes else ""
+            if not since.isdecimal():  # any member can write this note, so validate it
                 since = str(self.begun_ms)
                 await self._note({SINCE: since})
-            changes = ResultChanges(self.replica.runs, noted, max(int(since), self.wall_ms() - RECENT_MS), self.scope)
+            changes = ResultChanges(self.replica.runs, notes, max(int(since), self.wall_ms() - RECENT_MS), self.scope)
             self._pending = dict.fromkeys(changes.missed(), trio.current_time())
             while True:
                 with trio.move_on_at(self._due_at()):
-                    await news.wait()
-                for id_ in news.take(len(news.pending)):
+                    await watcher.wait()
+                for id_ in watcher.take(len(watcher.pending)):
                     if id_ is not None and (change := changes.take(id_)):
                         self._pending[change] = trio.current_time()
                 if self._due_at() <= trio.current_time() and not await self._tell():
@@ -129,20 +129,20 @@ class Notifier:
         return self._pacing.due_at(min(self._pending.values())) if self._pending else inf
 
     async def _tell(self) -> bool:
-        """Sends what nobody has told; returns whether that went well."""
-        noted, first = self.replica.coterie.notes(self.topic), min(self._pending.values())
-        changes = [change for change in self._pending if not is_told(change, noted, self.replica.runs)]
+        """Send the pending changes that no member has sent yet. Return False if sending failed."""
+        notes, first_changed_at = self.replica.coterie.notes(self.topic), min(self._pending.values())
+        changes = [change for change in self._pending if not is_told(change, notes, self.replica.runs)]
         self._pending.clear()
         if not changes:
             return True
-        told = await self._explained(changes[: -CHANGES_MAX - 1 : -1])
-        waited_s = self._pacing.waited_s(first, trio.current_time())
-        message = about_changes(_id_of(changes), *self.names(), told, len(changes) - len(told), waited_s)
+        summaries = await self._explained(changes[: -CHANGES_MAX - 1 : -1])
+        waited_s = self._pacing.waited_s(first_changed_at, trio.current_time())
+        message = about_changes(_id_of(changes), *self.names(), summaries, len(changes) - len(summaries), waited_s)
         try:
             await self.send(message)
         except UserError as error:
             self.problem, self.problem_ms = error.message, self.wall_ms()
-            log.warning("a notification was not sent", target=self.shown, reason=error.message, hint=error.hint)
+            log.warning("cannot send notification", target=self.shown, reason=error.message, hint=error.hint)
             return False
         self.problem = ""
         self._pacing.sent.append(trio.current_time())
@@ -150,26 +150,26 @@ class Notifier:
         return True
 
     async def _explained(self, changes: Iterable[ResultChange]) -> Sequence[ToldChange]:
-        told: list[ToldChange] = []
+        summaries: list[ToldChange] = []
         for change in changes:
             try:
-                told.append(await self.explained(change))
+                summaries.append(await self.explained(change))
             except NotFound:
-                log.info("a run is left out of a notification, since the clock has forgotten it", run=change.run)
-        return told
+                log.info("omitting a pruned run from the notification", run=change.run)
+        return summaries
 
-    async def _note(self, texts: Mapping[str, str]) -> None:
-        """Notes what was told. Where that cannot be done, a successor tells it once more."""
+    async def _note(self, notes: Mapping[str, str]) -> None:
+        """Write notes, with retries. If they cannot be written, the next holder sends the notification again."""
         for _ in range(NOTE_TRIES):
             try:
-                await self.note(self.topic, texts)
+                await self.note(self.topic, notes)
             except UserError as error:
-                log.warning("what was told could not be noted", target=self.shown, reason=error.message)
+                log.warning("cannot record that the notification was sent", target=self.shown, reason=error.message)
                 await trio.sleep(NOTE_AGAIN_S)
             else:
                 return
 
 
 def _id_of(changes: Iterable[ResultChange]) -> str:
-    """An id that is the same for the same changes, whoever tells them."""
+    """Return an ID that depends only on the changes, not on which member sends them."""
     return hashlib.sha256("\n".join(sorted(change.note for change in changes)).encode()).hexdigest()[:ID_CHARS]

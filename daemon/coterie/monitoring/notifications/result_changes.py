@@ -1,7 +1,7 @@
-"""Finds the runs that people want to hear of: a workflow failed after it had succeeded, or is fixed again.
+"""Detection of result changes: a workflow fails after succeeding, or succeeds after failing.
 
-What was told of last is noted in the clock, for each workflow and by its run: so a member that goes on with this work
-tells nothing again, and misses nothing.
+The last notified run of each workflow is stored as a note in the clock, so a member that takes over neither repeats nor
+misses a change.
 """
 
 import hashlib
@@ -24,12 +24,12 @@ KEY_CHARS: Final = 32
 Result = Literal["failed", "fixed"]
 RESULTS: Final[Mapping[str, Result]] = {"failure": "failed", "success": "fixed"}
 Order = tuple[int, str]
-"""Runs in the order of their submission."""
+"""A sort key that orders runs by submission."""
 _BEFORE_ALL: Final[Order] = (-1, "")
 
 
 class Subject(NamedTuple):
-    """A workflow on a branch, started by one kind of event: it succeeds or fails again and again."""
+    """A workflow, ref and event type whose consecutive results are compared."""
 
     repository: str
     workflow: str
@@ -38,27 +38,26 @@ class Subject(NamedTuple):
 
     @property
     def key(self) -> str:
-        """Names it in notes, which have little room."""
+        """A short hash that identifies the subject in notes, whose keys are limited in length."""
         return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:KEY_CHARS]
 
 
 def subject_of(origin: Origin) -> Subject:
-    """The subject of a run, by the file of its workflow: the title may be another for each run."""
+    """Return the subject of a run. It uses the workflow's file, because the title may differ between runs."""
     repository, file = origin.file
     return Subject(repository, file or origin.workflow, origin.ref, origin.event)
 
 
 class Scope(NamedTuple):
-    """The workflows that somebody wants to hear of, by patterns in which `*` is any text; without any, all."""
+    """Patterns that select the workflows to notify about. `*` matches any text, and no patterns match everything."""
 
     repositories: tuple[str, ...] = ()
     refs: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
 
     def has(self, subject: Subject) -> bool:
-        """Is it about this workflow?"""
-        told = zip(self, (subject.repository, subject.ref, subject.event), strict=True)
-        return all(not patterns or any(fits(each, text) for each in patterns) for patterns, text in told)
+        pairs = zip(self, (subject.repository, subject.ref, subject.event), strict=True)
+        return all(not patterns or any(fits(pattern, text) for pattern in patterns) for patterns, text in pairs)
 
 
 EVERYTHING: Final = Scope()
@@ -66,7 +65,7 @@ EVERYTHING: Final = Scope()
 
 @dataclass(frozen=True, slots=True)
 class ResultChange:
-    """A run that ended otherwise than the one before it."""
+    """A run whose result differs from that of the previous run."""
 
     subject: Subject
     run: RunId
@@ -74,16 +73,15 @@ class ResultChange:
 
     @property
     def note(self) -> str:
-        """The text of its note."""
+        """The text of the note that records this change as sent."""
         return f"{self.result} {self.run}"
 
 
 @dataclass(slots=True)
 class ResultChanges:
-    """Follows the results of the workflows in `scope` that ended since `since_ms`. `noted` says what was told.
+    """A tracker of the workflows in `scope` that finished since `since_ms`. `notes` records what has been sent.
 
-    A workflow of which nothing is known counts as one that succeeded. Results of runs that a newer one has overtaken
-    are no news.
+    A workflow without history counts as successful. A run's result is ignored if a newer run has already finished.
     """
 
     runs: RunQueries
@@ -93,15 +91,15 @@ class ResultChanges:
     _last: dict[Subject, tuple[Order, Result]] = field(default_factory=dict[Subject, tuple[Order, Result]])
 
     def missed(self) -> list[ResultChange]:
-        """The changes that nobody has told of, in the order in which they came about."""
+        """Return the changes that no member has sent, in the order in which the runs finished."""
         oldest_ms = self.since_ms - DAY_MS
         recent = (run for run in self.runs.all if run.origin is not None and run.origin.submitted_ms >= oldest_ms)
-        ended = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.ended_ms(run)) is not None]
-        changes = (self.take(id_) for _, id_ in sorted(ended))
+        finished = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.ended_ms(run)) is not None]
+        changes = (self.take(id_) for _, id_ in sorted(finished))
         return [change for change in changes if change is not None]
 
     def take(self, id_: RunId) -> ResultChange | None:
-        """Looks at a run of which there are new events; returns the change if it brought one."""
+        """Process a run that has new events. Return the change of result that it causes, if any."""
         run = self.runs.get(id_)
         if run is None or run.origin is None or run.void or is_for_workers(run):
             return None
@@ -111,30 +109,30 @@ class ResultChanges:
         subject, order = subject_of(run.origin), _order(run)
         if not self.scope.has(subject):
             return None
-        last, before = self._last.get(subject) or noted_result(subject, self.noted, self.runs)
-        if order <= last:
+        last_order, previous_result = self._last.get(subject) or noted_result(subject, self.noted, self.runs)
+        if order <= last_order:
             return None
         self._last[subject] = order, result
-        return ResultChange(subject, id_, result) if result != before else None
+        return ResultChange(subject, id_, result) if result != previous_result else None
 
 
-def noted_result(subject: Subject, noted: Mapping[str, Noted], runs: RunQueries) -> tuple[Order, Result]:
-    """The last run of a workflow that was told of, and how it ended."""
-    note = noted.get(subject.key)
+def noted_result(subject: Subject, notes: Mapping[str, Noted], runs: RunQueries) -> tuple[Order, Result]:
+    """Return the position and result of the last run of a subject that was notified."""
+    note = notes.get(subject.key)
     if note is None:
         return _BEFORE_ALL, "fixed"
     result, _, id_ = note.text.partition(" ")
     run = runs.get(RunId(id_))
-    known: Result = "failed" if result == "failed" else "fixed"
-    return _BEFORE_ALL if run is None else _order(run), known
+    notified_result: Result = "failed" if result == "failed" else "fixed"
+    return _BEFORE_ALL if run is None else _order(run), notified_result
 
 
-def is_told(change: ResultChange, noted: Mapping[str, Noted], runs: RunQueries) -> bool:
-    """Has another member told of this run, or of a newer one, as notes say that came meanwhile?"""
+def is_told(change: ResultChange, notes: Mapping[str, Noted], runs: RunQueries) -> bool:
+    """Return whether the notes show that a member has already notified this run or a newer one."""
     run = runs.get(change.run)
-    return run is None or _order(run) <= noted_result(change.subject, noted, runs)[0]
+    return run is None or _order(run) <= noted_result(change.subject, notes, runs)[0]
 
 
 def _order(run: Run) -> Order:
-    assert run.submission is not None, "only submitted runs are looked at"
+    assert run.submission is not None, "only submitted runs are ordered"
     return run.submission.header.lamport, run.id

@@ -1,4 +1,4 @@
-"""Sends a message to a target: to a webhook by a signed request, to all others by Apprise."""
+"""Message delivery: a signed HTTP request for webhooks, and Apprise for all other targets."""
 
 import json
 import logging  # noqa: TID251 - filters httpx's logger
@@ -23,17 +23,17 @@ REQUEST_S_MAX: Final = 10.0
 PROCESS_S_MAX: Final = 45.0
 TRIES: Final = 3
 PAUSE_S: Final = 2.0
-"""Before the second try; doubled before the next."""
+"""The delay before the first retry. It doubles for the next one."""
 ANSWER_CHARS_MAX: Final = 200
 APPRISE: Final = "coterie.monitoring.notifications.apprise_process"
 _IS_SECRET: Final = ContextVar("is_secret", default=False)
-"""Does this task make a request whose address is a secret? httpx tells each in the log."""
+"""Whether the current task is requesting a secret URL, which httpx must not log."""
 logging.getLogger("httpx").addFilter(lambda _: not _IS_SECRET.get())
 _PASSING: Final = frozenset((408, 425, 429, 500, 502, 503, 504))
 
 
 class NotSent(UserError):
-    """A target did not take a message; `may_pass` where another try may help at once."""
+    """A target did not accept a message. `is_transient` is true if an immediate retry may succeed."""
 
     def __init__(self, message: str, hint: str = "", *, may_pass: bool = False) -> None:
         super().__init__(message, hint)
@@ -41,7 +41,7 @@ class NotSent(UserError):
 
 
 async def send(target: Target, message: Notification) -> str:
-    """Sends it, and returns what was answered. Raises UserError, without the target's secret, after some tries."""
+    """Send a message, with retries, and return the response status. Raise UserError, with secrets redacted."""
     if target.problem is not None:
         raise target.problem
     if target.is_webhook:
@@ -50,14 +50,14 @@ async def send(target: Target, message: Notification) -> str:
 
 
 async def tried(request: Callable[[], Awaitable[str]]) -> str:
-    """The answer to a request; one that fails for a reason that may pass is made again. Raises NotSent."""
-    for number in range(1, TRIES):
+    """Call `request` and return its result, retrying after transient errors. Raise DeliveryError on failure."""
+    for attempt in range(1, TRIES):
         try:
             return await request()
         except NotSent as error:
             if not error.may_pass:
                 raise
-        await trio.sleep(compute_backoff(number - 1, PAUSE_S))
+        await trio.sleep(compute_backoff(attempt - 1, PAUSE_S))
     return await request()
 
 
@@ -70,60 +70,60 @@ async def _post(target: Target, message: Notification) -> str:
 
 
 async def request(method: str, address: str, headers: dict[str, str], body: bytes) -> str:
-    """Sends one request, and returns the status of a good answer. Raises NotSent."""
-    before = _IS_SECRET.set(True)
+    """Send one request and return the status line of a successful response. Raise DeliveryError on failure."""
+    context_token = _IS_SECRET.set(True)
     try:
         with trio.fail_after(REQUEST_S_MAX):
-            async with http_client() as http, http.stream(method, address, headers=headers, content=body) as answer:
-                said = "" if answer.is_success else await _beginning(answer)
+            async with http_client() as http, http.stream(method, address, headers=headers, content=body) as response:
+                detail = "" if response.is_success else await _beginning(response)
     except trio.TooSlowError:
-        raise NotSent(f"no answer within {REQUEST_S_MAX:.0f} s", may_pass=True) from None
-    except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:  # also for a host that is no name
-        told = without_secret(str(error), address) or type(error).__name__
-        raise NotSent(f"cannot be reached: {told}", may_pass=True) from None
+        raise NotSent(f"no response within {REQUEST_S_MAX:.0f} s", may_pass=True) from None
+    except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:  # includes invalid host names
+        message = without_secret(str(error), address) or type(error).__name__
+        raise NotSent(f"connection failed: {message}", may_pass=True) from None
     finally:
-        _IS_SECRET.reset(before)
-    named = f"{answer.status_code} {httpx.codes.get_reason_phrase(answer.status_code)}".strip()
-    if answer.is_success:
-        return named
-    told = f"answers {named}{f': {said}' if (said := without_secret(said, address)) else ''}"
-    hint = "it has moved: write the new address into the settings" if answer.is_redirect else ""
-    raise NotSent(told, hint, may_pass=answer.status_code in _PASSING)
+        _IS_SECRET.reset(context_token)
+    status_line = f"{response.status_code} {httpx.codes.get_reason_phrase(response.status_code)}".strip()
+    if response.is_success:
+        return status_line
+    message = f"responded with {status_line}{f': {detail}' if (detail := without_secret(detail, address)) else ''}"
+    hint = "the URL has moved: update it in the settings" if response.is_redirect else ""
+    raise NotSent(message, hint, may_pass=response.status_code in _PASSING)
 
 
-async def _beginning(answer: httpx.Response) -> str:
-    """Reads what a service says of a refusal, if that is text."""
-    if "html" in answer.headers.get("content-type", ""):
+async def _beginning(response: httpx.Response) -> str:
+    """Return the start of an error response's body, unless it is HTML."""
+    if "html" in response.headers.get("content-type", ""):
         return ""
-    said = b""
-    async for piece in answer.aiter_bytes(ANSWER_CHARS_MAX):
-        said += piece
-        if len(said) >= ANSWER_CHARS_MAX:
+    body = b""
+    async for chunk in response.aiter_bytes(ANSWER_CHARS_MAX):
+        body += chunk
+        if len(body) >= ANSWER_CHARS_MAX:
             break
-    return " ".join(said.decode(errors="replace").split())[:ANSWER_CHARS_MAX]
+    return " ".join(body.decode(errors="replace").split())[:ANSWER_CHARS_MAX]
 
 
 async def _by_apprise(target: Target, message: Notification) -> str:
-    given = {
+    payload = {
         "address": target.address,
         "title": message.title,
         "message": message.message,
         "is_bad_news": message.is_bad_news,
     }
     with trio.move_on_after(PROCESS_S_MAX):
-        if problem := await _problem_of_apprise(json.dumps(given).encode()):
+        if problem := await _problem_of_apprise(json.dumps(payload).encode()):
             raise NotSent(without_secret(problem, target.address)[:ANSWER_CHARS_MAX])
         return "sent"
-    raise NotSent(f"no answer within {PROCESS_S_MAX:.0f} s")
+    raise NotSent(f"no response within {PROCESS_S_MAX:.0f} s")
 
 
-async def _problem_of_apprise(given: bytes) -> str:
-    """Runs the process that sends, and returns what it says went wrong."""
+async def _problem_of_apprise(payload: bytes) -> str:
+    """Run the Apprise subprocess. Return its error description, or an empty string on success."""
     command = [sys.executable, "-P", "-m", APPRISE]
     try:
-        ended = await trio.run_process(command, stdin=given, capture_stdout=True, capture_stderr=True, check=False)
+        process = await trio.run_process(command, stdin=payload, capture_stdout=True, capture_stderr=True, check=False)
     except OSError as error:
-        return f"Apprise cannot be started: {error.strerror}"
-    if ended.returncode:
-        return (ended.stderr.decode(errors="replace").strip().splitlines() or ["Apprise was killed"])[-1]
-    return str(json.loads(ended.stdout)["problem"])
+        return f"cannot start Apprise: {error.strerror}"
+    if process.returncode:
+        return (process.stderr.decode(errors="replace").strip().splitlines() or ["Apprise was killed"])[-1]
+    return str(json.loads(process.stdout)["problem"])

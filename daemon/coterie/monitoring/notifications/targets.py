@@ -1,4 +1,4 @@
-"""Reads a target for messages from the settings: a webhook, or any service that Apprise knows."""
+"""Notification targets in the settings: webhooks, or any service that Apprise supports."""
 
 import hashlib
 import json
@@ -13,16 +13,16 @@ from coterie.monitoring.notifications.result_changes import EVERYTHING, Scope
 from coterie_protocols.errors import UserError
 
 LIBRARY: Final = "apprise"
-NO_LIBRARY: Final = "messages to it need a library that is not installed"
-INSTALL: Final = "install it where the daemon is: pip install 'coterie[notify]'"
+NO_LIBRARY: Final = "this target requires the Apprise library, which is not installed"
+INSTALL: Final = "install it in the daemon's environment: pip install 'coterie[notify]'"
 MARK_CHARS: Final = 12
 CHATS: Final = ("chat.googleapis.com", "discord.com", "discordapp.com", "hooks.slack.com")
-"""Their addresses are copied from them as https://…, and want a message in a form of their own."""
+"""Chat services whose URLs are https:// but that need their own message format instead of the webhook payload."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A target, and what it hears of. `problem` says why nothing can be sent there; only `shown` is for all eyes."""
+    """A target and its filter. `problem` is set if it is unusable. Only `display_name` is safe to show."""
 
     shown: str
     address: str = field(default="", repr=False)
@@ -31,12 +31,12 @@ class Target:
     scope: Scope = EVERYTHING
 
     def mark(self, coterie: str) -> str:
-        """Names it among the members that have the same one, and tells it to nobody."""
+        """Return a hash that identifies the target across members without revealing its URL."""
         return hashlib.sha256(json.dumps((coterie, self.address, self.scope)).encode()).hexdigest()[:MARK_CHARS]
 
     @property
     def is_webhook(self) -> bool:
-        """Does it get the document, in place of a text?"""
+        """Whether the target receives the JSON payload instead of text."""
         return _is_webhook(self.address)
 
 
@@ -45,16 +45,18 @@ def _is_webhook(address: str) -> bool:
 
 
 def read_target(address: str, secret: str = "", scope: Scope = EVERYTHING) -> Target:
-    """The target that a setting means. One that cannot be used keeps no daemon from starting."""
-    shown = shortened(address)
+    """Parse a target setting. An unusable target is returned with `problem` set, so that the daemon still starts."""
+    display_name = shortened(address)
     try:
-        found, key = read_secret(address, os.environ), read_secret(secret, os.environ)
-        if not is_address(found):
-            raise UserError("there is no address", "write it like https://alerts.example.com/hook or slack://…")
-        if not _is_webhook(found) and find_spec(LIBRARY) is None:
+        url, signing_key = read_secret(address, os.environ), read_secret(secret, os.environ)
+        if not is_address(url):
+            raise UserError(
+                "the target is not a valid URL", "use a URL such as https://alerts.example.com/hook or slack://…"
+            )
+        if not _is_webhook(url) and find_spec(LIBRARY) is None:
             raise UserError(NO_LIBRARY, INSTALL)
     except UserError as error:
-        return Target(shown, problem=error)
+        return Target(display_name, problem=error)
     if stands_elsewhere(address):
-        shown = f"{shortened(found)} ({address})"
-    return Target(shown, found, key, scope=scope)
+        display_name = f"{shortened(url)} ({address})"
+    return Target(display_name, url, signing_key, scope=scope)

@@ -1,4 +1,4 @@
-"""Describes notifications for `coterie notify`: where messages go, who sends them, and what is in the way."""
+"""Views for `coterie notify`: the targets, the members that send to them, and any errors."""
 
 from dataclasses import dataclass
 from typing import Literal, Protocol
@@ -6,9 +6,10 @@ from typing import Literal, Protocol
 
 @dataclass(frozen=True, slots=True)
 class TargetView:
-    """A target of this machine, in short. `member` sends the messages to it for all that have the same.
+    """A notification target of this machine, with its URL abbreviated.
 
-    `told_at` is when any of them last did; `problem` is that of this machine's last try, if none went well since.
+    `member` sends on behalf of all members that have the same target. `told_at` is when any of them last sent a
+    message. `problem` is the error of this machine's last attempt, unless a later message succeeded.
     """
 
     target: str
@@ -21,7 +22,7 @@ class TargetView:
 
 @dataclass(frozen=True, slots=True)
 class PingView:
-    """A dead man's ping of this machine: `about` is a schedule, or the coterie. Another machine may send it in turn."""
+    """A dead man's switch ping of this machine. `about` is a schedule or the coterie. Another member may send it."""
 
     about: str
     target: str
@@ -32,7 +33,7 @@ class PingView:
 
 @dataclass(frozen=True, slots=True)
 class NotificationsView:
-    """All targets of this machine."""
+    """The notification targets and pings of this machine."""
 
     targets: tuple[TargetView, ...]
     pings: tuple[PingView, ...] = ()
@@ -41,7 +42,7 @@ class NotificationsView:
 
 @dataclass(frozen=True, slots=True)
 class AnswerView:
-    """The outcome of a test message to one target: its answer, or the problem."""
+    """The result of a test message to one target: its response or the error."""
 
     target: str
     answer: str
@@ -51,19 +52,19 @@ class AnswerView:
 
 @dataclass(frozen=True, slots=True)
 class NotificationTestView:
-    """The outcomes of a test, in the order of the targets."""
+    """The results of a notification test, in the order of the targets."""
 
     answers: tuple[AnswerView, ...]
     schema: Literal["coterie.notification-test/1"] = "coterie.notification-test/1"
 
 
 class Notifying(Protocol):
-    """The service behind the routes for notifications."""
+    """The service behind the notification routes."""
 
     def status(self) -> NotificationsView:
-        """The state of all targets and pings."""
+        """Return the state of all targets and pings."""
         ...
 
     async def test(self) -> NotificationTestView:
-        """Sends one message to each target, now."""
+        """Send a test message to each target immediately."""
         ...

@@ -1,4 +1,5 @@
-"""Dead man's pings: signs of life for a service outside, which raises the alarm when they stay away.
+"""Dead man's switch pings: heartbeats to an external service, which raises an alert when they stop.
 
-A coterie that is off can tell nobody that it is, and a schedule that never starts fails no run.
+They cover what notifications cannot: a coterie that is down cannot report it, and a schedule that never starts has no
+failed run.
 """

@@ -1,4 +1,4 @@
-"""Sends the pings to one address, in their order, so that no start comes after its end. Nothing waits for them."""
+"""Asynchronous delivery of pings to one URL, in order, so that a run's start never arrives after its result."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,14 +15,14 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
 WAITING_MAX: Final = 100
-"""Pings behind a service that does not answer; those that come then are left out."""
+"""The queue size for an unresponsive service. Further pings are dropped."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class Pinger:
-    """Pings an address. `problem` is that of the last ping, empty if it went well, and `pinged_ms` its time."""
+    """The sender for one URL. `problem` is the last ping's error, empty on success, and `pinged_ms` is its time."""
 
     target: Target
     wall_ms: Callable[[], int] = unix_ms
@@ -35,24 +35,24 @@ class Pinger:
         self._post, self._inbox = trio.open_memory_channel[Ping](WAITING_MAX)
 
     def ping(self, ping: Ping) -> None:
-        """Has a ping sent after those that wait."""
+        """Queue a ping."""
         try:
             self._post.send_nowait(ping)
         except trio.WouldBlock:
-            log.warning("a ping is left out, since too many wait", target=self.target.shown)
+            log.warning("ping dropped: the queue is full", target=self.target.shown)
 
     async def run(self) -> None:
-        """Sends until cancelled."""
+        """Send queued pings until cancelled."""
         async for ping in self._inbox:
-            if wanted := request_for(ping, self.target.address):
-                await self._send(wanted)
+            if ping_request := request_for(ping, self.target.address):
+                await self._send(ping_request)
 
-    async def _send(self, wanted: Request) -> None:
+    async def _send(self, ping_request: Request) -> None:
         self.problem = ""
-        headers = {"content-type": "text/plain; charset=utf-8"} if wanted.body else {}
+        headers = {"content-type": "text/plain; charset=utf-8"} if ping_request.body else {}
         try:
-            await tried(partial(request, wanted.method, wanted.address, headers, wanted.body))
+            await tried(partial(request, ping_request.method, ping_request.address, headers, ping_request.body))
         except UserError as error:
             self.problem = error.message
-            log.warning("a ping was not taken", target=self.target.shown, reason=error.message)
+            log.warning("cannot send ping", target=self.target.shown, reason=error.message)
         self.pinged_ms = self.wall_ms()

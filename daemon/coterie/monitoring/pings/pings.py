@@ -1,4 +1,4 @@
-"""The part of the daemon that pings: each minute for the coterie, and for the runs of schedules."""
+"""The daemon component that sends pings: every minute for the coterie, and for each run of a schedule."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -21,34 +21,36 @@ from coterie_protocols.errors import UserError
 
 MINUTE_S: Final = 60.0
 COTERIE: Final = ""
-"""Stands for the coterie, where schedules have their names."""
+"""The key of the coterie's own ping, alongside the names of schedules."""
 ALL_OTHERS: Final = "*"
-"""Stands for the schedules that have no address of their own."""
+"""The key that matches every schedule without its own URL."""
 
 log = structlog.get_logger(__name__)
 
 
 class Pings:
-    """Pings `coterie`, if it is given, and of `schedules` the address with the name of each that ran."""
+    """The service that pings `coterie`, if set, and the target in `schedules` for each scheduled workflow that runs."""
 
     def __init__(
         self,
         coterie: Target | None,
         schedules: Mapping[str, Target],
         peer: Peer,
-        explainer: Explainer,
+        summarizer: Explainer,
     ) -> None:
-        self._peer, self._explainer = peer, explainer
+        self._peer, self._explainer = peer, summarizer
         self._sharing = Sharing(peer)
         targets = {**({} if coterie is None else {COTERIE: coterie}), **schedules}
-        self._all = {about: Pinger(target) for about, target in targets.items()}
+        self._all = {subject: Pinger(target) for subject, target in targets.items()}
 
     async def run(self) -> None:
-        """Works until cancelled."""
-        for about, pinger in self._all.items():
+        """Send pings until cancelled."""
+        for subject, pinger in self._all.items():
             if pinger.target.problem is not None:
-                log.warning("nothing is pinged", about=about or "the coterie", reason=pinger.target.problem.message)
-        usable = {about: pinger for about, pinger in self._all.items() if pinger.target.problem is None}
+                log.warning(
+                    "cannot use ping target", about=subject or "the coterie", reason=pinger.target.problem.message
+                )
+        usable = {subject: pinger for subject, pinger in self._all.items() if pinger.target.problem is None}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sharing.tell, set(map(self._mark, usable.values())))
             for pinger in usable.values():
@@ -65,47 +67,51 @@ class Pings:
         replica = self._peer.replica
         while True:
             if self._sharing.is_ours(self._mark(pinger)):
-                here = len(replica.members.online)
-                told = f"{here} of {len(replica.members)} machines are here"
-                pinger.ping(Ping("success", replica.coterie.name, message=told))
+                online = len(replica.members.online)
+                message = f"{online} of {len(replica.members)} machines are online"
+                pinger.ping(Ping("success", replica.coterie.name, message=message))
             await trio.sleep(MINUTE_S)
 
     async def _follow_runs(self, schedules: Mapping[str, Pinger], nursery: trio.Nursery) -> None:
         runs = ScheduledRuns(self._peer.replica.runs)
-        with self._peer.changes.watch() as news:
-            async for id_ in news:
-                sign = None if id_ is None else runs.sign(id_, unix_ms())
-                pinger = None if sign is None else schedules.get(sign.workflow, schedules.get(ALL_OTHERS))
-                if sign is None or pinger is None or not self._sharing.is_ours(self._mark(pinger), sign.ran_by):
+        with self._peer.changes.watch() as watcher:
+            async for id_ in watcher:
+                run_event = None if id_ is None else runs.sign(id_, unix_ms())
+                pinger = None if run_event is None else schedules.get(run_event.workflow, schedules.get(ALL_OTHERS))
+                if (
+                    run_event is None
+                    or pinger is None
+                    or not self._sharing.is_ours(self._mark(pinger), run_event.ran_by)
+                ):
                     continue
-                if sign.event == "failure":
-                    nursery.start_soon(self._ping_failure, pinger, sign)
+                if run_event.event == "failure":
+                    nursery.start_soon(self._ping_failure, pinger, run_event)
                 else:
-                    pinger.ping(Ping(sign.event, sign.workflow, sign.id, "", sign.lasted_ms))
+                    pinger.ping(Ping(run_event.event, run_event.workflow, run_event.id, "", run_event.lasted_ms))
 
-    async def _ping_failure(self, pinger: Pinger, sign: RunSign) -> None:
-        """Says why the run failed, as notifications do."""
+    async def _ping_failure(self, pinger: Pinger, run_event: RunSign) -> None:
+        """Send a failure ping with the same explanation as a notification."""
         replica = self._peer.replica
-        run, told = replica.runs.get(sign.run), ""
+        run, explanation = replica.runs.get(run_event.run), ""
         try:
             if run is not None and run.origin is not None:
-                change = await self._explainer.explained(ResultChange(subject_of(run.origin), sign.run, "failed"))
+                change = await self._explainer.explained(ResultChange(subject_of(run.origin), run_event.run, "failed"))
                 names = replica.coterie.name, replica.members.name_of(replica.me)
-                message = about_changes(sign.id, *names, [change], 0, 0)
-                told = f"{message.title}\n{message.message}"
+                message = about_changes(run_event.id, *names, [change], 0, 0)
+                explanation = f"{message.title}\n{message.message}"
         except UserError as error:
-            log.info("a ping does not say why a run failed", run=sign.run, reason=error.message)
-        pinger.ping(Ping(sign.event, sign.workflow, sign.id, told, sign.lasted_ms))
+            log.info("sending a failure ping without an explanation", run=run_event.run, reason=error.message)
+        pinger.ping(Ping(run_event.event, run_event.workflow, run_event.id, explanation, run_event.lasted_ms))
 
     def status(self) -> tuple[PingView, ...]:
-        """The state of all pings."""
-        return tuple(_view(about, pinger) for about, pinger in self._all.items())
+        """Return the state of all pings."""
+        return tuple(_view(subject, pinger) for subject, pinger in self._all.items())
 
 
-def _view(about: str, pinger: Pinger) -> PingView:
+def _view(subject: str, pinger: Pinger) -> PingView:
     problem = pinger.target.problem
     return PingView(
-        about=about or "the coterie",
+        about=subject or "the coterie",
         target=pinger.target.shown,
         pinged_at=rfc3339(pinger.pinged_ms) if pinger.pinged_ms else None,
         problem=pinger.problem if problem is None else problem.message,

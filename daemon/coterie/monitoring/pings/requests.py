@@ -1,7 +1,7 @@
-"""The request that a ping is: in the form of Healthchecks, or by an address with places to fill.
+"""The HTTP request for a ping, either in the Healthchecks format or from a URL with placeholders.
 
-Sources: healthchecks.io/docs/http_api, "Pinging API"; cronitor.io/docs/telemetry-api. The places also cover the push
-monitors of Uptime Kuma.
+Sources: healthchecks.io/docs/http_api, "Pinging API"; cronitor.io/docs/telemetry-api. The placeholders also support the
+push monitors of Uptime Kuma.
 """
 
 import re
@@ -16,14 +16,14 @@ STATES: Final[Mapping[Event, str]] = {"start": "run", "success": "complete", "fa
 STATUSES: Final[Mapping[Event, str]] = {"start": "", "success": "up", "failure": "down"}
 MESSAGE_BYTES_MAX: Final = 10_000
 PLACE_CHARS_MAX: Final = 200
-"""The length of a message within an address."""
+"""The maximum length of a message that is embedded in a URL."""
 PLACES: Final = ("workflow", "state", "status", "message", "rid", "ms")
 _PLACE: Final = re.compile(r"\{(\w*)\}")
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """A sign of life. `id` is that of the run, the same from its start to its end, `lasted_ms` the time between."""
+    """One ping. `id` identifies the run and is the same for its start and its result. `duration_ms` is its run time."""
 
     event: Event
     workflow: str = ""
@@ -34,29 +34,27 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """An HTTP request."""
-
     method: Literal["GET", "POST"]
     address: str
     body: bytes = b""
 
 
 def unknown_places(address: str) -> list[str]:
-    """The places in an address that nothing fills."""
-    return [place for place in _PLACE.findall(address) if place not in PLACES]
+    """Return the placeholders in a URL that are not supported."""
+    return [placeholder for placeholder in _PLACE.findall(address) if placeholder not in PLACES]
 
 
 def request_for(ping: Ping, address: str) -> Request | None:
-    """The request; None where the service has no word for a start."""
+    """Build the request for a ping. Return None for a start if the URL cannot express one."""
     workflow = re.sub(r"[^a-z0-9]+", "-", ping.workflow.lower()).strip("-")
     message = ping.message.partition("\n")[0][:PLACE_CHARS_MAX]
-    told = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.lasted_ms)
-    values = dict(zip(PLACES, told, strict=True))
-    filled = _PLACE.sub(lambda place: quote(values.get(place[1], place[0]), safe=""), address)
-    places = set(_PLACE.findall(address))
-    if places & {"state", "status"}:
-        return None if ping.event == "start" and "state" not in places else Request("GET", filled)
+    replacements = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.lasted_ms)
+    values = dict(zip(PLACES, replacements, strict=True))
+    filled = _PLACE.sub(lambda placeholder: quote(values.get(placeholder[1], placeholder[0]), safe=""), address)
+    placeholders = set(_PLACE.findall(address))
+    if placeholders & {"state", "status"}:
+        return None if ping.event == "start" and "state" not in placeholders else Request("GET", filled)
     parts = urlsplit(filled)
     query = "&".join(filter(None, (parts.query, f"rid={ping.id}" if ping.id else "")))
-    whole = urlunsplit((parts.scheme, parts.netloc, parts.path.rstrip("/") + PATHS[ping.event], query, ""))
-    return Request("POST", whole, ping.message.encode("utf-8", "replace")[:MESSAGE_BYTES_MAX])
+    url = urlunsplit((parts.scheme, parts.netloc, parts.path.rstrip("/") + PATHS[ping.event], query, ""))
+    return Request("POST", url, ping.message.encode("utf-8", "replace")[:MESSAGE_BYTES_MAX])

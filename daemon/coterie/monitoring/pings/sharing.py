@@ -1,4 +1,4 @@
-"""Chooses the member that pings: notes in the clock say who has the same address, so that one does it for all."""
+"""Election of the member that sends a ping. Notes in the clock record which members have the same URL."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -19,32 +19,35 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
-    """Knows the others that could ping, as far as this member does. An address has a mark, which tells it to nobody."""
+    """This member's view of the members that can send each ping. URLs appear only as fingerprints."""
 
     peer: Peer
 
-    async def tell(self, marks: Collection[str]) -> None:
-        """Notes which addresses this member has, if that has changed."""
+    async def tell(self, fingerprints: Collection[str]) -> None:
+        """Update the notes that list this member's URL fingerprints, if they have changed."""
         me = self.peer.replica.me
-        wanted = {f"{mark}/{me}" for mark in marks}
+        desired_keys = {f"{fingerprint}/{me}" for fingerprint in fingerprints}
         while True:
-            noted = {key for key in self.peer.replica.coterie.notes(TOPIC) if key.endswith(f"/{me}")}
-            news = dict.fromkeys(noted - wanted, "") | dict.fromkeys(wanted - noted, "1")
-            if not news:
+            current_keys = {key for key in self.peer.replica.coterie.notes(TOPIC) if key.endswith(f"/{me}")}
+            updates = dict.fromkeys(current_keys - desired_keys, "") | dict.fromkeys(desired_keys - current_keys, "1")
+            if not updates:
                 return
             try:
-                await self.peer.note(TOPIC, news)
+                await self.peer.note(TOPIC, updates)
             except NotAllowed as error:
-                log.warning("this machine pings for nobody else", reason=error.message)
+                log.warning("cannot coordinate pings with other members", reason=error.message)
                 return
             except UserError as error:
-                log.debug("cannot note addresses now", reason=error.message)
+                log.debug("cannot publish ping targets; retrying", reason=error.message)
                 await trio.sleep(AGAIN_S)
 
-    def is_ours(self, mark: str, ran_by: PeerId | None = None) -> bool:
-        """Is it this member's turn: as the one that ran what the ping is about, or as the first that is here?"""
+    def is_ours(self, fingerprint: str, ran_by: PeerId | None = None) -> bool:
+        """Return whether this member should send the ping.
+
+        Among the online members with this URL, `ran_by` is preferred, and otherwise the one with the lowest peer ID.
+        """
         replica = self.peer.replica
         keys = (key.partition("/") for key in replica.coterie.notes(TOPIC))
-        sharers = [PeerId(peer) for found, _, peer in keys if found == mark]
-        here = [peer for peer in sharers if replica.members.is_online(peer)]
-        return (ran_by if ran_by in here else min(here, default=replica.me)) == replica.me
+        candidates = [PeerId(peer) for key_fingerprint, _, peer in keys if key_fingerprint == fingerprint]
+        online = [peer for peer in candidates if replica.members.is_online(peer)]
+        return (ran_by if ran_by in online else min(online, default=replica.me)) == replica.me
