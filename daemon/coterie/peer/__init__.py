@@ -1,4 +1,4 @@
-"""Runs one peer: hands each stimulus to the replica, saves the events that follow, and then performs the effects.
+"""The runtime of one peer: passes each stimulus to the replica, saves the resulting events, then executes the effects.
 
-It decides nothing that peers must agree on; that is in `coterie_protocols`.
+All decisions that peers must agree on are made in `coterie_protocols`.
 """

@@ -1,4 +1,4 @@
-"""Artifacts and caches of jobs (ports.tasks.ArtifactStore), over blobs."""
+"""A blob-backed implementation of `ports.tasks.ArtifactStore`."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
@@ -12,22 +12,21 @@ from coterie_protocols.errors import UserError
 
 
 def _none(run: str) -> tuple[Artifact, ...]:
-    """The artifacts of a run of which nothing is known."""
     return ()
 
 
 def _latest(artifacts: Iterable[Artifact]) -> tuple[Artifact, ...]:
-    """Of each name the last one, unless that only takes the others away."""
+    """Return the last artifact of each name, omitting deletion markers (size 0)."""
     latest = {artifact.name: artifact for artifact in artifacts}
     return tuple(artifact for artifact in latest.values() if artifact.size_bytes)
 
 
 class BlobArtifactStore:
-    """The artifact store of one attempt: what the run and the coterie had before, and what the attempt adds.
+    """The artifact store of one attempt: the existing artifacts and caches, plus those that the attempt adds.
 
-    `artifacts` tells those of a run as things stand, `caches` all that are known, newest first. `fetch` brings a blob
-    that is not here, or raises UserError; it is told whether the job depends on it, or does without.
-    `kept_artifacts` and `kept_caches` are what others learn of when the attempt has ended.
+    `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
+    a missing blob or raises UserError; its second argument is whether the job requires the blob. `added_artifacts` and
+    `added_caches` are published when the attempt finishes.
     """
 
     def __init__(
@@ -50,54 +49,53 @@ class BlobArtifactStore:
         self.kept_caches: tuple[Cache, ...] = ()
 
     def artifacts(self) -> tuple[Artifact, ...]:
-        """The artifacts of the run: those of ended jobs, and those that this attempt has kept."""
+        """Return the run's artifacts: those of finished jobs and those added by this attempt."""
         return _latest((*self._artifacts(self._run), *self.kept_artifacts))
 
     def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        """The artifacts of another run; none where nothing is known of it."""
+        """Return the artifacts of another run, or nothing if the run is unknown."""
         return _latest(self._artifacts(run))
 
     def is_taken(self, name: str) -> bool:
-        """Has the run an artifact of that name?"""
         return any(artifact.name == name for artifact in self.artifacts())
 
     def keep_artifact(self, artifact: Artifact) -> None:
-        """Adds one to the run, in the place of an earlier one of that name. Raises UserError if they are too many."""
-        others = tuple(kept for kept in self.kept_artifacts if kept.name != artifact.name)
+        """Add an artifact, replacing any with the same name. Raise UserError if the job has too many."""
+        others = tuple(added for added in self.kept_artifacts if added.name != artifact.name)
         if len(others) == ARTIFACTS_MAX:
-            raise UserError(f"a job can keep {ARTIFACTS_MAX} artifacts at most", "put more files into each")
+            raise UserError(f"a job can upload at most {ARTIFACTS_MAX} artifacts", "combine files into fewer artifacts")
         self.kept_artifacts = (*others, artifact)
 
     def drop_artifact(self, name: str) -> None:
-        """Takes an artifact out of the run, if there is one of that name."""
+        """Delete an artifact from the run, if it exists."""
         for artifact in self.artifacts():
             if artifact.name == name:
                 self.keep_artifact(replace(artifact, size_bytes=0))
 
     def caches(self) -> Iterable[Cache]:
-        """All caches that the coterie knows, newest first, but for those that this attempt could not get."""
+        """Yield all caches in the coterie, newest first, except those that this attempt failed to fetch."""
         for cache in (*reversed(self.kept_caches), *self._caches()):
             if cache.blob not in self._gone:
                 yield cache
 
     def keep_cache(self, cache: Cache) -> None:
-        """Adds one, unless there is one of that key, version and scope. Raises UserError if they are too many."""
+        """Add a cache unless one has the same key, version and scope. Raise UserError if the job has too many."""
         if any(same_cache(cache, other) for other in self.caches()):
             return
         if len(self.kept_caches) == CACHES_MAX:
-            raise UserError(f"a job can save {CACHES_MAX} caches at most")
+            raise UserError(f"a job can save at most {CACHES_MAX} caches")
         self.kept_caches = (*self.kept_caches, cache)
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes durably, in constant memory."""
+        """Store a file durably, using constant memory."""
         return self._put_file(path)
 
     async def bring(self, blob: Cid) -> Path:
-        """The blob's file on this machine, fetched from whoever has it. Raises UserError where nobody has."""
+        """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
         if not self._blobs.has(blob):
             if self._fetch is None:
                 self._gone.add(blob)
-                raise UserError(f"the blob {blob} is no longer here")
+                raise UserError(f"blob {blob} is no longer stored on this machine")
             try:
                 await self._fetch(blob, all(cache.blob != blob for cache in self._caches()))
             except UserError:

@@ -1,4 +1,4 @@
-"""Gets blobs from other peers: in the background for safe keeping, or at once because a task needs them."""
+"""Fetching of blobs from other peers: in the background for replication, or on demand for a task."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing
@@ -19,21 +19,21 @@ from coterie_protocols.sync.requests import BlobRequest, encode_request
 WANTED_MAX: Final = 4096
 COPIES_AT_ONCE: Final = 4
 NEED_TIMEOUT_S: Final = 120.0
-"""The time without progress after which a fetch is given up; a large blob on a slow line may take long."""
+"""How long a fetch may go without progress. There is no total limit, since large blobs on slow links take long."""
 REJOIN_S_MAX: Final = 10.0
-"""A source that is alive, but not connected, may take so long to be: its relay has died, say."""
+"""How long to wait for a source that is online but disconnected, for example because its relay failed."""
 LOOK_S: Final = 0.5
 RESUME_PAUSES_S: Final = (0.5, 1.0, 2.0, 4.0)
-"""The pauses until a broken answer is taken up again; each that brings something begins anew with the first."""
+"""The delays before resuming an interrupted transfer. Any progress restarts the sequence."""
 TROUBLE_TOLD_EVERY_S: Final = 600.0
 
 log = structlog.get_logger(__name__)
 
 
 class Copies:
-    """Fetches blobs from others; `members` tells whom it may ask, `is_alive` who is believed to be there.
+    """A fetcher of blobs. `members` lists the peers to query, and `is_alive` is whether a peer is considered online.
 
-    What is fetched because of a member counts in `quotas`; without a `member`, the machine's own user wants it.
+    A blob fetched on behalf of a `member` is charged to its quota. Without a `member`, it is for the local user.
     """
 
     def __init__(
@@ -55,50 +55,56 @@ class Copies:
         self._tell_at = float("-inf")
 
     def want(self, blobs: Sequence[Cid], sources: Sequence[PeerId], member: PeerId | None = None) -> None:
-        """Asks for copies without waiting; when too many are wanted already, the newest wish is dropped.
+        """Queue blobs for background fetching. If the queue is full, the new request is dropped.
 
-        Nobody wants what went from here to make room.
+        Blobs that were evicted from this machine are not fetched again.
         """
         for cid in blobs:
             if not self._blobs.has(cid) and self._blobs.removal_of(cid) is None:
                 try:
                     self._send.send_nowait((cid, tuple(sources), member))
                 except trio.WouldBlock:
-                    log.warning("copy not made: too many are wanted already", blob=cid)
+                    log.warning("blob not replicated: the fetch queue is full", blob=cid)
 
     async def need(
         self, blobs: Sequence[Cid], sources: Sequence[PeerId], return_s: float = 0.0, member: PeerId | None = None
     ) -> None:
-        """Returns once all the blobs are here. Raises TryLater if nobody in reach has one, or it takes too long, NoRoom
-        where the member has none left, and what the disk refuses.
+        """Wait until all the blobs are stored locally.
 
-        Members that are away may have `return_s` seconds to come back: one that restarts may alone have it. Sources
-        that are alive may have REJOIN_S_MAX in any case.
+        Wait up to `return_s` seconds for disconnected members, since one that is restarting may have the only copy.
+        Sources that are online always get at least REJOIN_S_MAX to reconnect.
+
+        Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
+        used up, and UserError on a disk error.
         """
-        began = trio.current_time()
-        with trio.move_on_after(NEED_TIMEOUT_S) as patience:
-            self._patience.add(patience)
+        started_at = trio.current_time()
+        with trio.move_on_after(NEED_TIMEOUT_S) as stall_timeout:
+            self._patience.add(stall_timeout)
             try:
                 for cid in blobs:
                     while not await self._get(cid, tuple(sources), member):
-                        if not await self._somebody_returns(sources, began, return_s):
+                        if not await self._somebody_returns(sources, started_at, return_s):
                             hint = "try again when more peers are connected"
                             removal = self._blobs.removal_of(cid)
-                            went = "" if removal is None else f", which was removed here {in_words(removal)}"
-                            raise TryLater(f"no peer in reach has the blob {cid}{went}", hint)
+                            eviction_detail = (
+                                "" if removal is None else f", which was evicted from this machine {in_words(removal)}"
+                            )
+                            raise TryLater(f"no reachable peer has blob {cid}{eviction_detail}", hint)
             finally:
-                self._patience.remove(patience)
-        if patience.cancelled_caught:
-            raise TryLater(f"nothing of a blob came within {NEED_TIMEOUT_S:g} s", "see: coterie peer list")
+                self._patience.remove(stall_timeout)
+        if stall_timeout.cancelled_caught:
+            raise TryLater(
+                f"the blob transfer stalled for {NEED_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
+            )
 
-    async def _somebody_returns(self, sources: Sequence[PeerId], began: float, return_s: float) -> bool:
-        """Waits until somebody is connected who was not; False where nobody is away who could come, or nobody does."""
-        away = self._away(self._members()) if return_s else set[PeerId]()
+    async def _somebody_returns(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
+        """Wait for a disconnected peer to reconnect. Return False on timeout or if there is none to wait for."""
+        disconnected = self._away(self._members()) if return_s else set[PeerId]()
         rejoining = {peer for peer in self._away(sources) if self._is_alive(peer)}
-        awaited = away | rejoining
-        by = began + max(return_s, REJOIN_S_MAX if rejoining else 0.0)
-        while awaited and trio.current_time() < by:
-            await trio.sleep(LOOK_S)  # the network tells nobody
+        awaited = disconnected | rejoining
+        deadline = started_at + max(return_s, REJOIN_S_MAX if rejoining else 0.0)
+        while awaited and trio.current_time() < deadline:
+            await trio.sleep(LOOK_S)  # the network has no notification for new connections
             if awaited & self._network.connected():
                 return True
         return False
@@ -107,7 +113,7 @@ class Copies:
         return set(peers) - self._network.connected() - {self._network.peer_id}
 
     async def run(self) -> None:
-        """Works through what is wanted, until cancelled."""
+        """Process the background queue until cancelled."""
         async with trio.open_nursery() as nursery:
             for _ in range(COPIES_AT_ONCE):
                 nursery.start_soon(self._work)
@@ -116,30 +122,31 @@ class Copies:
         async for cid, sources, member in self._wanted.clone():
             try:
                 if not await self._get(cid, sources, member):
-                    log.debug("copy not made: nobody in reach has it", blob=cid)
-            except NoRoom as error:  # the room tells the log of it, once
-                log.debug("copy not made", blob=cid, reason=error.message)
-            except UserError as error:  # of the disk: the peer can live without a copy
-                if trio.current_time() >= self._tell_at:  # a full disk refuses one blob after the other
-                    log.warning("copies of blobs are not kept", reason=str(error))
+                    log.debug("blob not replicated: no reachable peer has it", blob=cid)
+            except NoRoom as error:  # DiskQuotas logs one warning for this
+                log.debug("blob not replicated", blob=cid, reason=error.message)
+            except UserError as error:  # a disk error; the peer can do without the replica
+                if trio.current_time() >= self._tell_at:  # a full disk fails every blob, so throttle the warning
+                    log.warning("cannot store replicated blobs", reason=str(error))
                     self._tell_at = trio.current_time() + TROUBLE_TOLD_EVERY_S
 
     async def _get(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
-        """Fetches a blob once, however many ask for it."""
+        """Fetch a blob unless it is present, sharing one transfer among concurrent callers."""
         while not self._blobs.use(cid):
-            under_way = self._fetching.get(cid)
-            if under_way is None:
+            in_progress = self._fetching.get(cid)
+            if in_progress is None:
                 return await self._fetch_first(cid, sources, member)
-            await under_way.wait()
+            await in_progress.wait()
         return True
 
     async def _fetch_first(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
         done = self._fetching[cid] = trio.Event()
         try:
             connected = self._network.connected()
-            near = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
-            far = [peer for peer in sources if peer not in connected]  # in a large coterie they may be a dial away
-            for peer in (*near, *far):
+            connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
+            # In a large coterie, an online peer may need to be dialed first.
+            unconnected_sources = [peer for peer in sources if peer not in connected]
+            for peer in (*connected_peers, *unconnected_sources):
                 if await self._fetch(cid, peer, member):
                     return True
             return False
@@ -151,8 +158,8 @@ class Copies:
         try:
             with self.quotas.storing(member) as reservation:
                 async with aclosing(bytes_of_blob(self._network, peer, cid)) as chunks:
-                    async with aclosing(self._noted(chunks, reservation)) as noted:
-                        await self._blobs.receive(cid, noted)
+                    async with aclosing(self._noted(chunks, reservation)) as tracked_chunks:
+                        await self._blobs.receive(cid, tracked_chunks)
                 reservation.keep(cid)
         except (Unreachable, BadMessage) as error:
             log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
@@ -160,23 +167,23 @@ class Copies:
         return True
 
     async def _noted(self, chunks: AsyncIterator[bytes], reservation: Reservation) -> AsyncGenerator[bytes]:
-        """The chunks; each takes up room, and with each patience begins anew."""
+        """Yield the chunks, reserving quota for each and resetting the stall timeouts."""
         async for chunk in chunks:
             reservation.add(len(chunk))
-            for patience in self._patience:
-                patience.deadline = trio.current_time() + NEED_TIMEOUT_S
+            for stall_timeout in self._patience:
+                stall_timeout.deadline = trio.current_time() + NEED_TIMEOUT_S
             yield chunk
 
 
 def in_words(removal: Removal) -> str:
-    """Says when and why a blob was removed, as in "on 2026-11-21 after 30 days"."""
+    """Describe when and why a blob was evicted, for example "on 2026-11-21 after 30 days"."""
     return f"on {rfc3339(removal.at_ms)[:10]} {removal.why}"
 
 
 async def bytes_of_blob(network: Network, peer: PeerId, cid: Cid) -> AsyncGenerator[bytes]:
-    """All chunks, as `peer` sends them. Raises Unreachable; an answer that broke off is taken up where it ended.
+    """Yield a blob's chunks from `peer`, resuming interrupted transfers. Raise Unreachable on failure.
 
-    Public relays let little pass at a time, so that there every large answer breaks off.
+    Public relays limit the data per connection, so every large transfer through one is interrupted.
     """
     offset, pauses_s = 0, iter(RESUME_PAUSES_S)
     while True:

@@ -1,4 +1,4 @@
-"""Counts what the runs of each other member take on this disk, and refuses what is too much."""
+"""Per-member disk quotas: tracks the space used by each other member's runs and rejects writes over the limit."""
 
 import shutil
 import sqlite3
@@ -22,7 +22,7 @@ from coterie_protocols.stimuli import RoomChanged
 from coterie_protocols.sync.messages import DISK, MemberUsage
 
 NEARLY: Final = 15 / 16
-"""The share of its room from which on a member gets no more runs here: they would begin, and then lack the rest."""
+"""The fraction of its quota at which a member's runs are no longer accepted, since they would run out of space."""
 _TABLE: Final = """
 CREATE TABLE IF NOT EXISTS kept (name TEXT PRIMARY KEY, member TEXT NOT NULL, size INTEGER NOT NULL) WITHOUT ROWID
 """
@@ -31,18 +31,20 @@ log = structlog.get_logger(__name__)
 
 
 class NoRoom(UserError):
-    """The runs of a member have used up the room that they have on this machine."""
+    """A member's runs have used up their disk quota on this machine."""
 
     code = "no-room"
 
 
 class DiskQuotas:
-    """The room on this disk of each member but `me`: `bytes_max` for blobs, logs and its events.
+    """The disk quota of each member except `me`: `bytes_max` for its blobs, logs and events.
 
-    A blob is charged once, to the first for whom it was stored here. What was here before anybody counted is charged to
-    nobody. `event_bytes` tells what the clock holds of a member: no event is ever refused, or clocks would differ.
-    May be used from threads. When `file` is lost, counting begins anew. `bytes_max` None is half of what the disk has
-    room for: what is free, and what members have here already.
+    A blob is charged once, to the first member for which it was stored. Blobs stored before accounting began are not
+    charged. `event_bytes` returns the size of a member's events. Events count toward the quota but are never rejected,
+    because clocks would diverge.
+
+    If `bytes_max` is None, the quota is half of the sum of the free space and the space that members already use. If
+    `file` is lost, accounting restarts from zero. This class is thread-safe.
     """
 
     def __init__(self, file: Path, me: PeerId, bytes_max: int | None, event_bytes: Callable[[PeerId], int]) -> None:
@@ -59,17 +61,17 @@ class DiskQuotas:
         self._bell = trio.Event()
 
     def used(self, member: PeerId) -> int:
-        """The bytes that count against a member's limit."""
+        """Return the bytes that count against a member's quota."""
         return self._stored[member] + self._coming[member] + self._event_bytes(member)
 
     def shown(self) -> dict[PeerId, int]:
-        """The same for each member that has something stored here, the greatest first."""
+        """Return the usage of each member that has data stored on this machine, largest first."""
         with self._lock:
             stored = [member for member, size in self._stored.items() if size]
         return {member: self.used(member) for member in sorted(stored, key=self.used, reverse=True)}
 
     def reached(self) -> tuple[MemberUsage, ...]:
-        """The members that have no room left, or next to none."""
+        """Return the members whose quota is used up or nearly so."""
         with self._lock:
             used = {member: self.used(member) for member in self._stored}
         full = sorted(member for member in used if used[member] >= self.bytes_max * NEARLY)
@@ -77,7 +79,7 @@ class DiskQuotas:
 
     @contextmanager
     def storing(self, member: PeerId | None) -> Generator["Reservation"]:
-        """Room for one blob that is stored for a member, or for this machine's own user: None."""
+        """Open a reservation for one blob. `member` is None for the local user, who has no quota."""
         reservation = Reservation(self, None if member == self._me else member)
         try:
             yield reservation
@@ -85,7 +87,7 @@ class DiskQuotas:
             reservation.close()
 
     def put_file(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
-        """Stores a file's bytes for a member. Raises NoRoom, UserError."""
+        """Store a file and charge it to a member. Raise QuotaExceeded or UserError on failure."""
         with self.storing(member) as reservation:
             reservation.add(_bytes_in(path))
             blob = blobs.put_file(path)
@@ -93,7 +95,7 @@ class DiskQuotas:
         return blob
 
     async def adopt(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
-        """The same for a file that never changes again, and so needs no copy."""
+        """Like `put_file`, but for an immutable file that does not need to be copied."""
         with self.storing(member) as reservation:
             reservation.add(_bytes_in(path))
             blob = await blobs.adopt(path)
@@ -101,40 +103,41 @@ class DiskQuotas:
         return blob
 
     def note_blob(self, blobs: Blobs, blob: Cid, member: PeerId | None) -> None:
-        """Charges a member for a blob that is there already, however little room is left."""
+        """Charge a member for a blob that is already stored, even if that exceeds its quota."""
         if member not in (None, self._me):
             self.note(blob, member, blobs.size(blob))
 
     def expect(self, member: PeerId, size: int) -> None:
-        """Takes room for bytes that come. Raises NoRoom."""
+        """Reserve space for incoming bytes. Raise QuotaExceeded if they do not fit."""
         with self._lock:
             used = self.used(member)
             if used + size > self.bytes_max:
-                self._stored[member] += 0  # it may have nothing but events here, and counts as full all the same
+                self._stored[member] += 0  # list the member as full even if it has only events here
                 self._ring()
                 raise NoRoom(
-                    f"this machine keeps {size_text(self.bytes_max)} for the runs of one member, "
-                    f"and has {size_text(used)} of this one",
-                    "ask its owner for more (`limits` in the setting `policy`), or let another machine run it",
+                    f"disk quota exceeded: this machine allows {size_text(self.bytes_max)} per member, and this "
+                    f"member uses {size_text(used)}",
+                    "ask the machine's owner to raise `limits` in the `policy` setting, or run the job on "
+                    "another machine",
                 )
             self._coming[member] += size
 
     def arrived(self, member: PeerId, size: int, name: str | None) -> None:
-        """No more bytes come: they are a blob of that name, or were not kept."""
+        """Release a reservation, and charge it as the blob `name`. `name` is None if the data was discarded."""
         with self._lock:
             self._coming[member] -= size
             if name is not None:
                 self.note(name, member, size)
 
     def note(self, name: str, member: PeerId, size: int) -> None:
-        """Charges a member for a blob, or another file, unless somebody is charged for it already."""
+        """Charge a member for a blob or another file, unless it is already charged to a member."""
         with self._lock:
             if self._write("INSERT OR IGNORE INTO kept VALUES (?, ?, ?)", name, member, size):
                 self._stored[member] += size
         self._ring()
 
     def forget(self, blobs: Iterable[str]) -> None:
-        """These blobs, or other files that were charged by these names, were removed."""
+        """Remove the charges for deleted blobs or other files, given by name."""
         with self._lock:
             for blob in blobs:
                 for member, size in self._charged(blob):
@@ -143,7 +146,7 @@ class DiskQuotas:
         self._ring()
 
     def shrink(self, blobs: Iterable[KeptBlob]) -> None:
-        """These blobs take less room from now on."""
+        """Update the charges for blobs that now take less space."""
         with self._lock:
             for blob in blobs:
                 for member, size in self._charged(blob.cid):
@@ -152,50 +155,55 @@ class DiskQuotas:
         self._ring()
 
     def _charged(self, name: str) -> list[tuple[PeerId, int]]:
-        """The members that are charged for a blob, each with the bytes."""
+        """Return the members that are charged for a blob, each with the size."""
         try:
             return self._table.execute("SELECT member, size FROM kept WHERE name = ?", (name,)).fetchall()
         except sqlite3.Error as error:
-            log.warning("not known for whom a blob was kept", reason=str(error))
+            log.warning("cannot read the disk usage index", reason=str(error))
             return []
 
     def _write(self, statement: str, *values: object) -> bool:
-        """Did it change anything? What a full disk refuses counts until the next start all the same."""
+        """Execute a statement and return whether it changed a row.
+
+        Return True on a write error such as a full disk, so that the change counts in memory until the next restart.
+        """
         try:
             return self._table.execute(statement, values).rowcount > 0
         except sqlite3.Error as error:
-            log.warning("not noted for whom a blob is kept", reason=str(error))
+            log.warning("cannot update the disk usage index", reason=str(error))
             return True
 
-    async def tell(self, deliver: Callable[[RoomChanged], Awaitable[None]], name_of: Callable[[PeerId], str]) -> None:
-        """Tells the peer who has no room left, whenever that changes, and the log once for each; until cancelled."""
+    async def tell(self, deliver: Callable[[RoomChanged], Awaitable[None]], get_name: Callable[[PeerId], str]) -> None:
+        """Report the members with exhausted quotas to the peer on every change, and log each once. Run until
+        cancelled.
+        """
         self._token = trio.lowlevel.current_trio_token()
-        told: tuple[MemberUsage, ...] = ()
+        reported: tuple[MemberUsage, ...] = ()
         logged = set[PeerId]()
         while True:
             self._bell = trio.Event()
-            reached = self.reached()
-            if reached != told:
-                await deliver(RoomChanged(reached))
-                told = reached
-            for each in reached:
-                if each.member not in logged:
-                    logged.add(each.member)
-                    _log_full(each, name_of(each.member))
+            exhausted = self.reached()
+            if exhausted != reported:
+                await deliver(RoomChanged(exhausted))
+                reported = exhausted
+            for usage in exhausted:
+                if usage.member not in logged:
+                    logged.add(usage.member)
+                    _log_full(usage, get_name(usage.member))
             await self._bell.wait()
 
     def _ring(self) -> None:
-        """Wakes `tell`, from whichever thread."""
+        """Wake `report_changes`. This may be called from any thread."""
         if self._token is not None:
             self._token.run_sync_soon(lambda: self._bell.set())
 
     def close(self) -> None:
-        """Ends the use of the file."""
+        """Close the database."""
         self._table.close()
 
 
 class Reservation:
-    """One blob that is being stored for `member`, or for nobody who has a limit."""
+    """The space reserved for one incoming blob. `member` is None if no quota applies."""
 
     def __init__(self, quotas: DiskQuotas, member: PeerId | None) -> None:
         self._quotas = quotas
@@ -204,17 +212,17 @@ class Reservation:
         self._name: str | None = None
 
     def add(self, size: int) -> None:
-        """More bytes of it come. Raises NoRoom."""
+        """Reserve space for more bytes. Raise QuotaExceeded if they do not fit."""
         if self._member is not None:
             self._quotas.expect(self._member, size)
             self._size += size
 
     def keep(self, blob: Cid) -> None:
-        """It is stored, and charged from now on."""
+        """Mark the blob as stored, so that it is charged when the reservation is closed."""
         self._name = blob
 
     def close(self) -> None:
-        """Nothing more of it comes."""
+        """Release the reservation, and charge the blob if it was committed."""
         if self._member is not None:
             self._quotas.arrived(self._member, self._size, self._name)
 
@@ -223,28 +231,28 @@ def _bytes_in(path: Path) -> int:
     return path.stat().st_size
 
 
-def _log_full(reached: MemberUsage, name: str) -> None:
+def _log_full(usage: MemberUsage, name: str) -> None:
     log.warning(
-        "a member has used up its room here: its runs go to others",
+        "member has used up its disk quota on this machine; its runs go to other machines",
         member=name,
-        used=size_text(reached.used),
-        limit=size_text(reached.most),
-        remedy="raise `disk` among the `limits` of the setting `policy`",
+        used=size_text(usage.used),
+        limit=size_text(usage.most),
+        remedy="raise `disk` under `limits` in the `policy` setting",
     )
 
 
 def _opened(file: Path) -> sqlite3.Connection:
-    """The table; one that is damaged is begun anew."""
+    """Open the database, recreating it if it is corrupt."""
     for _ in range(2):
-        table = sqlite3.connect(file, check_same_thread=False, isolation_level=None)
+        connection = sqlite3.connect(file, check_same_thread=False, isolation_level=None)
         try:
-            table.execute("PRAGMA synchronous = OFF")
-            table.execute(_TABLE)
-            table.execute("SELECT count(*) FROM kept")
+            connection.execute("PRAGMA synchronous = OFF")
+            connection.execute(_TABLE)
+            connection.execute("SELECT count(*) FROM kept")
         except sqlite3.DatabaseError as error:
-            table.close()
-            log.warning("whose blobs are here is counted anew", reason=str(error))
+            connection.close()
+            log.warning("recreating the corrupt disk usage index", reason=str(error))
             file.unlink(missing_ok=True)
         else:
-            return table
-    raise DiskFailed(f"{file} cannot be written", "see that the disk has room, and whose the file is")
+            return connection
+    raise DiskFailed(f"cannot write {file}", "check the free disk space and the file's owner")

@@ -1,4 +1,4 @@
-"""Streams to other members the events that they lack."""
+"""Streaming of missing events to other members."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -16,84 +16,83 @@ from coterie_protocols.sync.message_encoding import encode_events, encode_messag
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, ClockPart, SyncDone
 
 PART_FRAMES: Final = 8
-"""The frames of one part of the whole clock: some 800 events, for one question."""
+"""The frames per part of a full clock transfer: about 800 events per request."""
 
 
 class EventStreams:
-    """The answers that are on their way: one to each peer, and beside it a part of the whole clock."""
+    """The responses in progress: for each peer, at most one sync response and one part of a full clock transfer."""
 
     def __init__(self, store: Store, replica: Replica) -> None:
         self._store = store
         self._replica = replica
         self._streams: dict[tuple[PeerId, bool], trio.CancelScope] = {}
 
-    async def answer(self, network: Network, wanted: SendEvents | SendExcerpt | SendPart) -> None:
-        """Streams what a peer lacks; a newer question from the same peer ends the answer to the older one."""
-        key = wanted.peer, isinstance(wanted, SendPart)
+    async def answer(self, network: Network, effect: SendEvents | SendExcerpt | SendPart) -> None:
+        """Stream the events that a peer lacks. A newer request from the same peer cancels the previous response."""
+        key = effect.peer, isinstance(effect, SendPart)
         earlier = self._streams.pop(key, None)
         if earlier is not None:
             earlier.cancel()
         scope = self._streams[key] = trio.CancelScope()
         with scope:
-            match wanted:
+            match effect:
                 case SendEvents():
-                    await self._send(network, wanted)
+                    await self._send(network, effect)
                 case SendExcerpt():
-                    await self._send_excerpt(network, wanted)
+                    await self._send_excerpt(network, effect)
                 case SendPart():
-                    await self._send_part(network, wanted)
+                    await self._send_part(network, effect)
         if self._streams.get(key) is scope:
             del self._streams[key]
 
-    async def _send(self, network: Network, wanted: SendEvents) -> None:
+    async def _send(self, network: Network, effect: SendEvents) -> None:
         position = 0
         while True:
-            position, events = self._store.missing(wanted.have, position, EVENTS_FRAME_BYTES)
+            position, events = self._store.missing(effect.have, position, EVENTS_FRAME_BYTES)
             if not events:
                 break
-            if wanted.but_old:
+            if effect.but_old:
                 events = await self._but_old(events)
-            if events and not await network.send(wanted.peer, encode_events(events)):
+            if events and not await network.send(effect.peer, encode_events(events)):
                 return
-        await self._end(network, wanted)
+        await self._end(network, effect)
 
     async def _but_old(self, events: list[bytes]) -> list[bytes]:
-        """The events without those that others forgot, which only a machine that keeps all still has."""
+        """Filter out the events that other members have pruned. Only a machine that retains everything has any."""
         if not self._replica.settings.keeps_all:
             return events
         await trio.lowlevel.checkpoint()
         return [data for data in events if self._replica.persistence.stays(decode_event_untrusted(data, verify=False))]
 
-    async def _end(self, network: Network, wanted: SendEvents | SendExcerpt) -> None:
-        have = shortened(self._replica.log.frontier) if wanted.reply_wanted else ()  # or nobody reads it
-        done = SyncDone(have, self._replica.log.fingerprint, wanted.reply_wanted)
-        await network.send(wanted.peer, encode_message(done))
+    async def _end(self, network: Network, effect: SendEvents | SendExcerpt) -> None:
+        have = shortened(self._replica.log.frontier) if effect.reply_wanted else ()  # only needed if a reply is wanted
+        done = SyncDone(have, self._replica.log.fingerprint, effect.reply_wanted)
+        await network.send(effect.peer, encode_message(done))
 
-    async def _send_excerpt(self, network: Network, wanted: SendExcerpt) -> None:
-        events = self._store.select(wanted.events)
-        frames = [encode_message(wanted.excerpt), *map(encode_events, _in_frames(events))]
+    async def _send_excerpt(self, network: Network, effect: SendExcerpt) -> None:
+        events = self._store.select(effect.events)
+        frames = [encode_message(effect.excerpt), *map(encode_events, _in_frames(events))]
         for frame in frames:
-            if not await network.send(wanted.peer, frame):
+            if not await network.send(effect.peer, frame):
                 return
-        await self._end(network, wanted)
+        await self._end(network, effect)
 
-    async def _send_part(self, network: Network, wanted: SendPart) -> None:
-        """Streams a part of the whole clock; the receiver asks for the next one."""
-        position, sent = wanted.after, 0
+    async def _send_part(self, network: Network, effect: SendPart) -> None:
+        """Stream one part of the full clock. The receiver requests the next part."""
+        position, sent = effect.after, 0
         while True:
             position, stored = self._store.missing((), position, EVENTS_FRAME_BYTES)
-            events = await self._but_old(stored) if wanted.but_old else stored
+            events = await self._but_old(stored) if effect.but_old else stored
             if stored and not events:
                 continue
             sent += 1
             is_last = not stored or sent == PART_FRAMES
             part = ClockPart(tuple(events), position if is_last else None)
-            if not await network.send(wanted.peer, encode_message(part)) or is_last:
+            if not await network.send(effect.peer, encode_message(part)) or is_last:
                 return
 
 
 def _in_frames(events: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """Divides events among frames."""
     frame, size = list[bytes](), 0
     for data in events:
         if frame and size + len(data) > EVENTS_FRAME_BYTES:

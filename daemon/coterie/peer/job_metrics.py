@@ -1,4 +1,4 @@
-"""Measures how long jobs waited before they began on this machine, and how long they ran, by workflow."""
+"""Metrics for the wait time and run time of jobs on this machine, by workflow."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ from coterie_protocols.replica.queries.runs import RunQueries
 
 WORKFLOWS_MAX: Final = 50
 OTHER: Final = "other"
-"""All further workflows share these series."""
+"""The label shared by all workflows beyond WORKFLOWS_MAX."""
 WAIT_SECONDS: Final = (0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0)
 RUN_SECONDS: Final = (1.0, 5.0, 15.0, 60.0, 180.0, 600.0, 1800.0, 3600.0, 21_600.0)
 BY_ITSELF: Final = frozenset({"success", "failure"})
@@ -18,26 +18,30 @@ MS: Final = 1000
 
 
 class JobMetrics:
-    """Two histograms. What programs of users do as workers is no job, and neither is an approval."""
+    """Histograms of job wait time and duration. Worker tasks and approvals do not count as jobs."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._known: set[str] = set()
-        waited = "From when a job could begin to its first start, for those that began here"
+        wait_help = "Time from when a job became ready to its first start, for jobs started on this machine"
         self._waited = Histogram(
-            "coterie_job_wait_seconds", waited, ["workflow"], buckets=WAIT_SECONDS, registry=registry
+            "coterie_job_wait_seconds", wait_help, ["workflow"], buckets=WAIT_SECONDS, registry=registry
         )
-        ran = "From start to end, for jobs that ended here by themselves"
-        self._ran = Histogram("coterie_job_seconds", ran, ["workflow"], buckets=RUN_SECONDS, registry=registry)
+        duration_help = "Duration of jobs that succeeded or failed on this machine"
+        self._ran = Histogram(
+            "coterie_job_seconds", duration_help, ["workflow"], buckets=RUN_SECONDS, registry=registry
+        )
 
     def started(self, task: StartTask, runs: RunQueries, now_ms: int) -> None:
-        """A job begins here. Later attempts count for nothing: they waited for the one before."""
+        """Record the start of a job. Only the first attempt counts, since later ones waited for the previous
+        attempt.
+        """
         run = runs.get(task.run)
         if _is_job(task) and task.attempt == 1 and run is not None and task.task in run.specs:
             waited_ms = now_ms - runs.ready_since_ms(run, task.task)
             self._waited.labels(self._label(task)).observe(max(0, waited_ms) / MS)
 
     def ended(self, task: StartTask, status: Status, took_s: float) -> None:
-        """A job came to its end here."""
+        """Record the duration of a job that finished on this machine."""
         if _is_job(task) and status in BY_ITSELF:
             self._ran.labels(self._label(task)).observe(took_s)
 

@@ -1,7 +1,7 @@
-"""The metrics of one daemon, in the text format of Prometheus.
+"""The metrics of one daemon, in the Prometheus text format.
 
-No label comes from a peer, and those that come from workflows are bounded (executions/prometheus.py), so the number of
-series is. All names begin with `coterie_`.
+The number of time series is bounded: no label value comes from a peer, and those from workflows are limited. All metric
+names start with `coterie_`.
 """
 
 from collections.abc import Callable, Generator, Iterable, Mapping
@@ -20,34 +20,34 @@ from coterie.peer.job_metrics import JobMetrics
 from coterie_protocols.clock.ops import Status
 
 SAVE_SECONDS: Final = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0)
-"""From a commit that stays in a cache to a disk in distress."""
+"""Buckets that range from a cached write to a severely overloaded disk."""
 
 
 class Metrics:
-    """The counters of one daemon, in a registry of their own, so that many daemons fit into one process."""
+    """The metrics of one daemon. Each instance has its own registry, so that one process can run several daemons."""
 
     def __init__(self, version: str = "", peer: str = "") -> None:
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         PlatformCollector(registry=self._registry)
-        self._gauge("build_info", "Always 1; the labels tell who this is", "version", "peer").labels(version, peer).set(
-            1
-        )
-        self._appended = self._counter("events_appended", "Events that this peer wrote")
-        self._received = self._counter("events_received", "Events of others that were stored")
+        self._gauge("build_info", "Always 1; labeled with version and peer", "version", "peer").labels(
+            version, peer
+        ).set(1)
+        self._appended = self._counter("events_appended", "Events written by this peer")
+        self._received = self._counter("events_received", "Events received from other peers and stored")
         self._events = self._gauge("events", "Events in the clock")
-        self._pending = self._gauge("events_pending", "Events that wait for a parent")
+        self._pending = self._gauge("events_pending", "Events waiting for a missing parent")
         self._heads = self._gauge("heads", "Heads of the clock")
         self._members = self._gauge("members", "Members of the coterie")
         self._connected = self._gauge("members_connected", "Members with a live connection")
-        self._claimed = self._counter("tasks_claimed", "Claims that this peer made")
-        self._started = self._counter("tasks_started", "Attempts that began here")
-        self._ended = self._counter("tasks_ended", "Attempts that ended here", "status")
-        self._running = self._gauge("tasks_running", "Attempts that run here")
-        self._runs = self._gauge("runs", "Runs that the clock holds", "status")
-        self._worker_tasks = self._gauge("worker_tasks", "Tasks for workers that the clock holds", "status")
-        self._workers = self._gauge("workers", "Workers that wait or work here")
-        self._inbox = self._gauge("inbox_depth", "Stimuli that wait for the peer")
+        self._claimed = self._counter("tasks_claimed", "Claims made by this peer")
+        self._started = self._counter("tasks_started", "Attempts started on this machine")
+        self._ended = self._counter("tasks_ended", "Attempts finished on this machine", "status")
+        self._running = self._gauge("tasks_running", "Attempts running on this machine")
+        self._runs = self._gauge("runs", "Runs in the clock", "status")
+        self._worker_tasks = self._gauge("worker_tasks", "Worker tasks in the clock", "status")
+        self._workers = self._gauge("workers", "Idle and busy workers on this machine")
+        self._inbox = self._gauge("inbox_depth", "Stimuli queued for the peer")
         self._save = Histogram(
             "coterie_save_seconds",
             "Time to make a batch of events durable",
@@ -58,132 +58,134 @@ class Metrics:
         self._network = _NetworkCollector()
         self._registry.register(self._network)
 
-    def _counter(self, name: str, what: str, *labels: str) -> Counter:
-        return Counter(f"coterie_{name}", what, labels, registry=self._registry)
+    def _counter(self, name: str, help_text: str, *labels: str) -> Counter:
+        return Counter(f"coterie_{name}", help_text, labels, registry=self._registry)
 
-    def _gauge(self, name: str, what: str, *labels: str) -> Gauge:
-        return Gauge(f"coterie_{name}", what, labels, registry=self._registry)
+    def _gauge(self, name: str, help_text: str, *labels: str) -> Gauge:
+        return Gauge(f"coterie_{name}", help_text, labels, registry=self._registry)
 
     def events_appended(self, count: int = 1) -> None:
-        """This peer wrote events."""
+        """Count events that this peer wrote."""
         self._appended.inc(count)
 
     def events_received(self, count: int = 1) -> None:
-        """Events of others were stored."""
+        """Count events that were received from other peers and stored."""
         self._received.inc(count)
 
     @contextmanager
     def saving(self) -> Generator[None]:
-        """Times a commit, also one that fails."""
+        """Time a commit, whether or not it succeeds."""
         with self._save.time():
             yield
 
     def task_claimed(self) -> None:
-        """This peer claimed an attempt."""
+        """Count a claim made by this peer."""
         self._claimed.inc()
 
     def task_started(self) -> None:
-        """An attempt began here; `task_ended` follows."""
+        """Count the start of an attempt. A call to `record_task_end` must follow."""
         self._started.inc()
         self._running.inc()
 
     def task_ended(self, status: Status) -> None:
-        """An attempt that began here came to its end."""
+        """Count the end of an attempt that started on this machine."""
         self._ended.labels(status).inc()
         self._running.dec()
 
     def clock(self, events: int, pending: int, heads: int) -> None:
-        """The clock as it stands."""
         self._events.set(events)
         self._pending.set(pending)
         self._heads.set(heads)
 
     def peers(self, members: int, connected: int) -> None:
-        """The coterie as this peer sees it."""
         self._members.set(members)
         self._connected.set(connected)
 
     def runs(self, by_status: Mapping[str, int]) -> None:
-        """Sets the number of runs of each status."""
+        """Set the number of runs for each status."""
         for status, count in by_status.items():
             self._runs.labels(status).set(count)
 
     def workers(self, count: int, tasks: Mapping[str, int]) -> None:
-        """Sets the number of workers here, and of tasks for workers of each status."""
+        """Set the number of local workers, and the number of worker tasks for each status."""
         self._workers.set(count)
         for status, number in tasks.items():
             self._worker_tasks.labels(status).set(number)
 
     def inbox(self, depth: int) -> None:
-        """Sets the number of stimuli that wait."""
         self._inbox.set(depth)
 
     def network(self, counters: NetworkCounters) -> None:
-        """The network's totals since the start."""
+        """Set the network's cumulative counters."""
         self._network.counters = counters
 
     def include(self, collector: Collector) -> None:
-        """Shows what somebody else counts, too."""
+        """Add another collector to the registry."""
         self._registry.register(collector)
 
     def exposition(self) -> bytes:
-        """Everything, in the text format of Prometheus; its type is CONTENT_TYPE."""
+        """Return all metrics in the Prometheus text format."""
         return generate_latest(self._registry)
 
 
 class _NetworkCollector(Collector):
-    """Shows totals that the network keeps itself."""
+    """A collector for the counters that the network maintains."""
 
     def __init__(self) -> None:
         self.counters: NetworkCounters | None = None
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing in advance."""
+        """Return nothing, so that registering the collector does not compute the metrics."""
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        """The totals that were last told."""
-        now = self.counters
-        if now is None:
+        """Yield the counters that were last set."""
+        counters = self.counters
+        if counters is None:
             return
-        frames = {"in": now.frames_in, "out": now.frames_out}
+        frames = {"in": counters.frames_in, "out": counters.frames_out}
         yield _family("frames", "Frames on streams", "direction", frames)
-        frame_bytes = {"in": now.frame_bytes_in, "out": now.frame_bytes_out}
+        frame_bytes = {"in": counters.frame_bytes_in, "out": counters.frame_bytes_out}
         yield _family("frame_bytes", "Bytes in frames", "direction", frame_bytes)
-        gossip = {"in": now.gossip_in, "out": now.gossip_out}
+        gossip = {"in": counters.gossip_in, "out": counters.gossip_out}
         yield _family("gossip_messages", "Announcements by gossip", "direction", gossip)
-        fetch_bytes = {"in": now.fetch_bytes_in, "out": now.fetch_bytes_out}
+        fetch_bytes = {"in": counters.fetch_bytes_in, "out": counters.fetch_bytes_out}
         yield _family("fetch_bytes", "Bytes of blobs and logs", "direction", fetch_bytes)
-        yield _family("dials", "Attempts to reach a peer", "result", {"all": now.dials, "failed": now.dial_failures})
-        yield _family("dropped", "What the network threw away", "reason", now.dropped)
+        yield _family(
+            "dials", "Attempts to reach a peer", "result", {"all": counters.dials, "failed": counters.dial_failures}
+        )
+        yield _family("dropped", "Items dropped by the network layer", "reason", counters.dropped)
 
 
 class ReachMetrics(Collector):
-    """Can others reach this peer: what an alarm is made of, since nothing else tells that a router has changed."""
+    """Metrics on whether other peers can reach this one. Alerts on them are the only sign of a router change."""
 
     def __init__(self, report: Callable[[], NetworkReport]) -> None:
         self._report = report
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing in advance."""
+        """Return nothing, so that registering the collector does not compute the metrics."""
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        """As it is now."""
         report = self._report()
-        now, mapping = reach_of(report), report.mapping
-        reach = GaugeMetricFamily("coterie_reach", "From where others can connect: 1 for what is so", labels=("reach",))
-        for each in get_args(Reach):
-            reach.add_metric((each,), each == now)
+        current, mapping = reach_of(report), report.mapping
+        reach = GaugeMetricFamily(
+            "coterie_reach", "Reachability of this peer: 1 for the current level", labels=("reach",)
+        )
+        for level in get_args(Reach):
+            reach.add_metric((level,), level == current)
         yield reach
         forwarded = mapping is not None and mapping.external is not None
-        yield GaugeMetricFamily("coterie_port_forwarded", "Whether the router forwards our port", value=forwarded)
+        yield GaugeMetricFamily(
+            "coterie_port_forwarded", "Whether the router forwards this peer's port", value=forwarded
+        )
         relays = len(report.relay.relays) if report.relay else 0
-        yield GaugeMetricFamily("coterie_relays", "Peers that pass connections on to this one", value=relays)
+        yield GaugeMetricFamily("coterie_relays", "Peers that relay connections to this peer", value=relays)
 
 
-def _family(name: str, what: str, label: str, values: Mapping[str, int]) -> Metric:
-    family = CounterMetricFamily(f"coterie_{name}", what, labels=(label,))
+def _family(name: str, help_text: str, label: str, values: Mapping[str, int]) -> Metric:
+    family = CounterMetricFamily(f"coterie_{name}", help_text, labels=(label,))
     for key, value in sorted(values.items()):
         family.add_metric((key,), value)
     return family

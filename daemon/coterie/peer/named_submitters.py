@@ -1,7 +1,7 @@
-"""Finds the members that the policy names as submitters.
+"""Resolution of the submitter names in the policy to peer IDs.
 
-Any member may call itself as another does. So a name is looked up once, where a single member has it, and then means
-that peer for good.
+Any member can take another member's name. A name is therefore resolved once, when exactly one member has it, and stays
+pinned to that peer.
 """
 
 import json
@@ -19,31 +19,31 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import PolicyChanged
 
 NOTE: Final = "policy-submitters"
-HINT: Final = "write the peer id instead, from `coterie peer list --json`"
+HINT: Final = "use the peer ID from `coterie peer list --json` instead"
 
 log = structlog.get_logger(__name__)
 
 
 class NamedSubmitters:
-    """`policy` is as the settings have it, and `own_name` what this machine calls itself."""
+    """A resolver for `policy` as written in the settings. `own_name` is this machine's name."""
 
     def __init__(self, policy: Policy, store: Store, own_name: str) -> None:
         self._policy = policy
         self._store = store
         self._own_name = own_name
-        noted = cast("dict[str, PeerId]", json.loads(store.noted(NOTE) or "{}"))
-        self._found = {name: peer for name, peer in noted.items() if name in (policy.submitters or ())}
+        stored = cast("dict[str, PeerId]", json.loads(store.noted(NOTE) or "{}"))
+        self._found = {name: peer for name, peer in stored.items() if name in (policy.submitters or ())}
         self._told: dict[str, int] = {}
 
     @property
     def policy(self) -> Policy:
-        """The policy with peer ids alone, as far as they are known."""
+        """The policy with every resolved name replaced by its peer ID."""
         if self._policy.submitters is None:
             return self._policy
         return replace(self._policy, submitters=tuple(self._found.get(name, name) for name in self._policy.submitters))
 
     async def find(self, peer: Peer) -> None:
-        """Looks for those that are not known yet until all are."""
+        """Resolve names as members appear, until none is left."""
         with peer.changes.watch() as changes:
             while self._missing(peer.replica):
                 if self._look(peer.replica):
@@ -52,33 +52,38 @@ class NamedSubmitters:
                     await anext(changes)
 
     def _missing(self, replica: Replica) -> Sequence[str]:
-        known = self._found.keys() | replica.members.keys()
-        return [name for name in self._policy.submitters or () if name not in known]
+        resolved = self._found.keys() | replica.members.keys()
+        return [name for name in self._policy.submitters or () if name not in resolved]
 
     def _look(self, replica: Replica) -> bool:
-        """Takes the names that a single member has now; False if there is none."""
+        """Resolve the names that exactly one member has. Return whether any was resolved."""
         names = {peer: self._name_of(replica, peer) for peer in replica.members}
-        new: dict[str, PeerId] = {}
-        for wanted in self._missing(replica):
-            called = [peer for peer, name in names.items() if name in (wanted, None)]
-            if len(called) == 1 and names[called[0]] is not None:
-                new[wanted] = called[0]
-                log.info("submitter found", name=wanted, peer=called[0])
+        resolved: dict[str, PeerId] = {}
+        for submitter in self._missing(replica):
+            candidates = [peer for peer, name in names.items() if name in (submitter, None)]
+            if len(candidates) == 1 and names[candidates[0]] is not None:
+                resolved[submitter] = candidates[0]
+                log.info("submitter resolved", name=submitter, peer=candidates[0])
             else:
-                self._warn(wanted, sum(names[peer] == wanted for peer in called))
-        if new:
-            self._found |= new
+                self._warn(submitter, sum(names[peer] == submitter for peer in candidates))
+        if resolved:
+            self._found |= resolved
             self._store.note(NOTE, json.dumps(self._found))
-        return bool(new)
+        return bool(resolved)
 
     def _warn(self, name: str, count: int) -> None:
         if self._told.get(name) != count:
             self._told[name] = count
-            reason = f"{count} members may have that name" if count else "no member is known by that name"
-            log.warning("nobody is served as the submitter that `policy` names", name=name, reason=reason, hint=HINT)
+            reason = f"{count} members may have that name" if count else "no known member has that name"
+            log.warning(
+                "cannot resolve a submitter named in `policy`; its runs are not accepted",
+                name=name,
+                reason=reason,
+                hint=HINT,
+            )
 
     def _name_of(self, replica: Replica, peer: PeerId) -> str | None:
-        """What a member is called. None for a founder that has not told its name yet."""
+        """Return a member's name, or None for a founder that has not announced its name yet."""
         if peer == replica.me:
             return self._own_name
         return replica.members.name_of(peer) if replica.members.has_name(peer) else None

@@ -1,7 +1,7 @@
-"""The loop of one peer: stimulus -> replica -> save -> send -> start.
+"""The main loop of one peer: stimulus -> replica -> save -> send -> start.
 
-The order of effects is written once, in `_perform`: what others will see is saved first. A stimulus and its effects
-are one synchronous piece, so nobody ever sees a replica that is ahead of its store.
+`_execute` defines the order of effects: anything that other peers will see is saved first. A stimulus and its effects
+are handled synchronously, so no task ever sees a replica that is ahead of its store.
 """
 
 import gc
@@ -82,9 +82,9 @@ from coterie_protocols.stimuli import (
 )
 
 NOTED_AT_ONCE: Final = 64
-"""The notes of one op, which has to fit into an event."""
+"""The number of notes per op, limited so that the op fits in an event."""
 BOOT_NOTE: Final = "boot-ms"
-TWIN_HINT: Final = "On the copy: coterie down, then coterie peer renew"
+TWIN_HINT: Final = "on the cloned machine, run `coterie down` and then `coterie peer renew`"
 DRAIN_NOTE: Final = "draining"
 GROUP_KEY_NOTE: Final = "group-key"
 
@@ -93,21 +93,21 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class PeerSettings:
-    """Bounds of the shell. Times in seconds."""
+    """The limits and timeouts of a peer."""
 
     inbox_max: int = 1024
     keep_days: float | None = 30.0
-    """How long this machine wants to know of runs that have ended; None: for good."""
+    """How long this machine retains finished runs, or None to retain them forever."""
     known_days: float = 7.0
-    """It never forgets what it has not known for so long."""
+    """The minimum time for which an event is stored on this machine before it may be pruned."""
     answer_timeout_s: float = 30.0
     stop_timeout_s: float = 8.0
     finish_timeout_s: float = 3.0
-    """The rest of `stop_timeout_s` is for killing what has not ended, and for telling the others."""
+    """The grace period for tasks. The rest of `stop_timeout_s` is for killing them and notifying other peers."""
 
 
 class Peer:
-    """Performs what the replica asks for, and tells it what happens."""
+    """The I/O shell around a replica: feeds it stimuli and executes its effects."""
 
     def __init__(
         self,
@@ -119,19 +119,19 @@ class Peer:
         launcher: Launcher,
         wall_ms: Callable[[], int],
         settings: PeerSettings,
-        checks: Checks | None = None,
+        verifier: Checks | None = None,
         unfinished: UnfinishedTasks | None = None,
     ) -> None:
         self.replica = replica
         self.changes = Changes[RunId | None]()
-        """Runs as they change; None stands for members, liveness or the clock."""
+        """The IDs of runs as they change. None indicates a change to members, their liveness or the clock."""
         self.metrics = Metrics(version("coterie"), replica.me)
         self._store = store
         replica.persistence.restore_group_key(bytes.fromhex(store.noted(GROUP_KEY_NOTE) or ""))
         self._launcher = launcher
         self._wall_ms = wall_ms
         self._settings = settings
-        self._inbox = Inbox(settings.inbox_max, checks)
+        self._inbox = Inbox(settings.inbox_max, verifier)
         self._questions = Questions(self.deliver, settings.answer_timeout_s)
         self._event_streams = EventStreams(store, replica)
         self.workers = WorkerTasks(replica, blobs, self._questions.ask, self.deliver)
@@ -150,38 +150,38 @@ class Peer:
         )
         self.history = History(replica, store, self.deliver, wall_ms, settings.keep_days, settings.known_days)
         self.removal = ""
-        """By whom and when this machine was removed from the coterie; empty while it is a member."""
+        """Who removed this machine from the coterie and when. Empty while it is a member."""
         self.removed = trio.Event()
         self._idle = trio.Event()
 
     @property
     def steps(self) -> Mapping[Cid, str]:
-        """The present step of each task that runs here, by its claim."""
+        """The current step of each task running on this machine, by claim."""
         return self._tasks.steps
 
     async def deliver(self, stimulus: Stimulus) -> None:
-        """Hands in a stimulus; waits while the inbox is full."""
+        """Queue a stimulus, waiting while the inbox is full."""
         await self._inbox.put(stimulus)
 
     def inbox_depth(self) -> int:
-        """The number of stimuli that wait."""
+        """Return the number of queued stimuli."""
         return self._inbox.depth()
 
     def now(self) -> Instant:
-        """The present, in both senses."""
+        """Return the current monotonic and wall-clock time."""
         return Instant(trio.current_time(), self._wall_ms())
 
     def believes_in(self, other: PeerId) -> bool:
-        """Is that peer thought to be alive, connected or not?"""
+        """Return whether a peer is considered online, even if it is not connected."""
         return self.replica.members.is_alive(other)
 
     def _name_of(self, peer: PeerId) -> str:
         return "this machine" if peer == self.replica.me else self.replica.members.name_of(peer)
 
-    async def run(self, network: Network, copies: Copies) -> None:
-        """Runs until cancelled. Raises what the store raises: a peer that can't save must not go on."""
+    async def run(self, network: Network, blob_fetcher: Copies) -> None:
+        """Run until cancelled. Store errors propagate, because a peer that cannot save events must stop."""
         async with trio.open_nursery() as nursery:
-            self._network, self._copies, self._nursery = network, copies, nursery
+            self._network, self._copies, self._nursery = network, blob_fetcher, nursery
             draining = bool(self._store.noted(DRAIN_NOTE))
             self._perform(self.replica.start(self.now(), network.addresses(), self._boot_ms(), draining=draining))
             nursery.start_soon(self.history.watch)
@@ -189,30 +189,32 @@ class Peer:
                 stimuli = await self._inbox.next(self.replica.deadline(self.now())) or (DeadlineReached(),)
                 self._handle(stimuli)
                 if any(map(is_bulk, stimuli)):
-                    gc.freeze()  # history is no garbage: to look through what has come costs a tenth of taking it in
+                    gc.freeze()  # history is long-lived, and scanning it adds a tenth to the cost of ingesting it
                 if self.replica.local.has_stopped and not self._tasks:
                     self._idle.set()
 
     def _handle(self, stimuli: Sequence[Stimulus]) -> None:
-        """Lets the replica handle stimuli; one commit does for the effects of all, but where a clock is taken over."""
+        """Pass stimuli to the replica and execute the effects in one commit, except during a log replacement."""
         now, effects = self.now(), list[Effect]()
-        for each in stimuli:
-            effects += self.replica.handle(self._inbox.checked(each), now)
+        for stimulus in stimuli:
+            effects += self.replica.handle(self._inbox.checked(stimulus), now)
             if any(isinstance(effect, SetAside | TakeOver) for effect in effects):
-                self._perform(effects)  # the next stimulus needs what is set aside, or meets another clock
+                self._perform(effects)  # the next stimulus needs the staged events or the new log
                 effects = []
         self._perform(effects)
 
     def _boot_ms(self) -> int:
-        """The start of this daemon, in any case later than the one before: the wall clock may have been set back, and
-        then nobody would listen to what seem to be old announcements."""
+        """Save and return this daemon's start time, which is always later than the previous one.
+
+        If the system time was set back, other peers would otherwise ignore its announcements as outdated.
+        """
         earlier = self._store.noted(BOOT_NOTE)
         boot_ms = max(self._wall_ms(), 0 if earlier is None else int(earlier) + 1)
         self._store.note(BOOT_NOTE, str(boot_ms))
         return boot_ms
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        # What we tell others must survive our crash, so save before anything else.
+        # Anything sent to other peers must survive a crash, so save the events first.
         events = [effect.event for effect in effects if isinstance(effect, Save)]
         if events:
             with self.metrics.saving():
@@ -234,22 +236,24 @@ class Peer:
             self._store.set_aside(events)
 
     def _count(self, events: Sequence[Event]) -> None:
-        own = [event for event in events if event.header.author == self.replica.me]
-        self.metrics.events_appended(len(own))
-        self.metrics.events_received(len(events) - len(own))
-        for event in own:
+        local_events = [event for event in events if event.header.author == self.replica.me]
+        self.metrics.events_appended(len(local_events))
+        self.metrics.events_received(len(events) - len(local_events))
+        for event in local_events:
             if any(isinstance(op, Claim) for op in event.ops):
                 self.metrics.task_claimed()
 
     def _perform_one(self, effect: Effect) -> None:
         match effect:
             case Save() | SetAside() | DropAside():
-                pass  # done above, all at once
+                pass  # already executed as a batch
             case TakeOver():
                 self.history.begin_anew()
                 self._store.swap_aside(effect.checkpoints, effect.excerpt)
                 if effect.moved:
-                    log.warning("the others had forgotten runs of this machine: they have new ids", runs=effect.moved)
+                    log.warning(
+                        "other members had pruned runs of this machine; those runs now have new IDs", runs=effect.moved
+                    )
             case Send():
                 self._network.post(effect.peer, effect.data)
             case SendOnEach():
@@ -278,13 +282,13 @@ class Peer:
                 log.warning("peer dropped", peer=effect.peer, reason=effect.reason)
                 self._network.drop(effect.peer, effect.reason)
             case Dismiss():
-                log.info("a former member is connected: parting with it", peer=effect.peer)
+                log.info("disconnecting a former member", peer=effect.peer)
                 self._nursery.start_soon(self._network.dismiss, effect.peer, effect.farewell)
             case TellRemoval():
                 self._end_membership(effect)
             case TellRefusal():
-                hint = "join by another token, with another --data-dir"
-                log.warning("a member does not let this machine in", peer=effect.peer, reason=effect.reason, hint=hint)
+                hint = "join with a new invitation and a different --data-dir"
+                log.warning("a member rejected this machine", peer=effect.peer, reason=effect.reason, hint=hint)
             case Drain():
                 self._drain(effect)
             case Answer():
@@ -298,20 +302,26 @@ class Peer:
 
     def _tell_twin(self, machine: str) -> None:
         if machine:
-            log.warning(f"another machine has the key of this one: {machine}", hint=TWIN_HINT)
+            log.warning(f"another machine is using this machine's key: {machine}", hint=TWIN_HINT)
         else:
-            log.info("no other machine has the key of this one any more: it takes work again")
+            log.info("no other machine is using this machine's key any longer; accepting jobs again")
 
     def _drain(self, effect: Drain) -> None:
-        """Remembers it if asked to, and hands the duties on; what runs ends by itself."""
+        """Start or stop draining, and persist that if requested. Singleton tasks are handed over; jobs run to
+        completion.
+        """
         self._store.note(DRAIN_NOTE, "yes" if effect.on and effect.keep else "")
-        told = "takes nothing new, and finishes what runs" if effect.on else "takes work again"
-        log.info(f"this machine {told}", by=self._name_of(effect.by))
+        description = (
+            "is draining: it accepts no new jobs and finishes the running ones" if effect.on else "accepts jobs again"
+        )
+        log.info(f"this machine {description}", by=self._name_of(effect.by))
         if effect.on:
-            self.workers.end_duties("this machine takes nothing new")
+            self.workers.end_duties("this machine is draining")
 
     def _end_membership(self, effect: TellRemoval) -> None:
-        """Ends the daemon's work, but where the user asked for it not before that is answered."""
+        """Signal the daemon to stop after its removal, unless the local user's removal request still awaits its
+        response.
+        """
         log.warning(effect.said)
         self.removal = effect.said
         if not (effect.by_itself and self._questions.are_open):
@@ -320,73 +330,78 @@ class Peer:
     # -- registered workflows --------------------------------------------------------------------------------------
 
     async def _launch(self, start: StartWorkflow) -> None:
-        """Submits a run of a registered workflow. What goes wrong is tried again, here and by others."""
-        workflow, occasion = start.occasion.workflow, start.occasion.key
+        """Submit a run of a registered workflow. After a failure, this peer and others retry it."""
+        workflow, trigger_key = start.occasion.workflow, start.occasion.key
         try:
-            wanted = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
-            await self._copies.need(wanted, (start.author,), member=start.author)
+            required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
+            await self._copies.need(required_blobs, (start.author,), member=start.author)
             submit = self._launcher.prepare(start, self.replica)
             if submit is None:
                 await self.deliver(OccasionPassed(start.occasion))
                 return
             run = await self.submit(submit)
         except (UserError, BadMessage) as error:
-            log.warning("registered workflow not started", workflow=workflow, occasion=occasion, reason=str(error))
+            log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
         else:
-            log.info("registered workflow started", workflow=workflow, occasion=occasion, run=run)
+            log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
 
     # -- requests -------------------------------------------------------------------------------------------------
 
     async def submit(self, op: Submit) -> RunId:
-        """Records a run; returns once it is durable. Raises UserError."""
-        run = await self._questions.ask(lambda number: RunSubmitted(number, op))
-        assert run is not None, "a run that is recorded has an id"
+        """Submit a run and return its ID once it is durable. Raise UserError on failure."""
+        run = await self._questions.ask(lambda request_id: RunSubmitted(request_id, op))
+        assert run is not None, "a submitted run has an ID"
         return run
 
     async def cancel(self, run: RunId, reason: str) -> RunId:
-        """Records the wish to stop a run. Raises UserError."""
-        await self._questions.ask(lambda number: RunCancelled(number, run, reason))
+        """Request the cancellation of a run. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: RunCancelled(request_id, run, reason))
         return run
 
     async def decide(self, run: RunId, task: str, reject: bool, comment: str) -> None:
-        """Approves a task that waits for that, or with `reject` fails it. Raises UserError."""
-        await self._questions.ask(lambda number: ApprovalDecided(number, run, task, reject, comment))
+        """Approve a task that is waiting for approval, or fail it if `reject` is true. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment))
 
     async def register(self, op: Register | Unregister) -> None:
-        """Records that a workflow starts by itself, or no longer does; returns once it is durable. Raises UserError."""
-        await self._questions.ask(lambda number: RegistrationChanged(number, op))
+        """Register or unregister a workflow, and return once that is durable. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: RegistrationChanged(request_id, op))
 
-    async def note(self, topic: str, texts: Mapping[str, str]) -> None:
-        """Notes texts for the other members; returns once they are durable. Raises UserError."""
-        keys = list(texts)
+    async def note(self, topic: str, notes: Mapping[str, str]) -> None:
+        """Write replicated notes under a topic, and return once they are durable. Raise UserError on failure."""
+        keys = list(notes)
         for start in range(0, len(keys), NOTED_AT_ONCE):
-            note = Note(topic, {key: texts[key] for key in keys[start : start + NOTED_AT_ONCE]})
+            note = Note(topic, {key: notes[key] for key in keys[start : start + NOTED_AT_ONCE]})
             await self._questions.ask(partial(NoteMade, note=note))
 
     async def remove(self, member: PeerId, since: Cid | None, reason: str) -> None:
-        """Records that a member is none any more, this machine itself included. Raises UserError."""
-        await self._questions.ask(lambda number: RemovalAsked(number, member, since, reason))
+        """Remove a member, which may be this machine. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: RemovalAsked(request_id, member, since, reason))
 
     async def set_roles(self, member: PeerId, roles: frozenset[Role]) -> None:
-        """Records that a member has other roles from now on. Raises UserError."""
-        await self._questions.ask(lambda number: RolesAsked(number, member, roles))
+        """Change a member's roles. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: RolesAsked(request_id, member, roles))
 
     async def name_heir(self, member: PeerId) -> None:
-        """Records which admin comes right behind this one. Raises UserError."""
-        await self._questions.ask(lambda number: HeirNamed(number, member))
+        """Make `member` the admin that ranks directly after this one. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: HeirNamed(request_id, member))
 
     async def make_recovery_key(self, invite: PeerId) -> None:
-        """Records that who joins by an invitation for that key comes right before this machine. Raises UserError."""
-        await self._questions.ask(lambda number: RecoveryKeyMade(number, invite))
+        """Record that whoever joins with the invitation key `invite` ranks directly before this machine.
+
+        Raise UserError on failure.
+        """
+        await self._questions.ask(lambda request_id: RecoveryKeyMade(request_id, invite))
 
     async def drain(self, member: PeerId, *, on: bool, keep: bool) -> None:
-        """Has a member, maybe this one, take nothing new, or work again. Raises UserError."""
-        await self._questions.ask(lambda number: DrainAsked(number, member, on, keep))
+        """Start or stop draining a member, which may be this machine. Raise UserError on failure."""
+        await self._questions.ask(lambda request_id: DrainAsked(request_id, member, on, keep))
 
-    # -- the end --------------------------------------------------------------------------------------------------
+    # -- shutdown --
 
     async def stop(self, finish: bool) -> None:
-        """Releases what runs (with `finish`, what has not ended `finish_timeout_s` later), and says goodbye."""
+        """Release the running tasks and announce the shutdown. If `finish` is true, first give them
+        `finish_timeout_s`.
+        """
         self._tasks.end_soon()
         with trio.move_on_after(self._settings.stop_timeout_s):
             if finish:

@@ -1,4 +1,4 @@
-"""Asks the replica for what a user wants, and waits for its answer."""
+"""Requests from users to the replica that are waiting for a response."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ class _Question:
 
 
 class Questions:
-    """The requests that wait for their `Answer`, each for `timeout_s` at most."""
+    """The requests that are waiting for a response from the replica, each for at most `timeout_s`."""
 
     def __init__(self, deliver: Callable[[Stimulus], Awaitable[None]], timeout_s: float) -> None:
         self._deliver = deliver
@@ -28,31 +28,31 @@ class Questions:
 
     @property
     def are_open(self) -> bool:
-        """Does anybody wait?"""
+        """Whether any request is waiting for a response."""
         return bool(self._open)
 
-    async def ask(self, stimulus_of: Callable[[int], Stimulus]) -> RunId | None:
-        """Delivers the stimulus of a new number, and returns the run that the answer names. Raises UserError."""
+    async def ask(self, build_stimulus: Callable[[int], Stimulus]) -> RunId | None:
+        """Deliver a stimulus with a new request ID, and return the run in the response. Raise UserError on failure."""
         self._last += 1
-        number = self._last
-        question = self._open[number] = _Question()
+        request_id = self._last
+        pending = self._open[request_id] = _Question()
         try:
             with trio.fail_after(self._timeout_s):
-                await self._deliver(stimulus_of(number))
-                await question.answered.wait()
+                await self._deliver(build_stimulus(request_id))
+                await pending.answered.wait()
         except trio.TooSlowError:
-            raise TryLater("the peer is too busy to answer", "try again; see: coterie status") from None
+            raise TryLater("the peer is too busy to respond", "try again, or check `coterie status`") from None
         finally:
-            del self._open[number]
-        answer = question.answer
-        assert answer is not None, "the event is set after the answer"
-        if answer.error is not None:
-            raise answer.error
-        return answer.run
+            del self._open[request_id]
+        response = pending.answer
+        assert response is not None, "the event is set after the response"
+        if response.error is not None:
+            raise response.error
+        return response.run
 
-    def answer(self, answer: Answer) -> None:
-        """Hands an answer to whoever still waits for it."""
-        question = self._open.get(answer.request)
-        if question is not None:
-            question.answer = answer
-            question.answered.set()
+    def answer(self, response: Answer) -> None:
+        """Pass a response to its request, if that is still waiting."""
+        pending = self._open.get(response.request)
+        if pending is not None:
+            pending.answer = response
+            pending.answered.set()

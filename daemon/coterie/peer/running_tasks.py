@@ -1,4 +1,4 @@
-"""The tasks that run here, from their start to what they came to."""
+"""The tasks running on this machine, from their start to their result."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -30,16 +30,16 @@ from coterie_protocols.stimuli import TaskEnded, TaskResult
 from coterie_protocols.workflow.sealing import NotSealedForUs
 
 RETURN_S_MAX: Final = 30.0
-"""The time for members to come back that are away, of which one may have an artifact that a job needs."""
-OUR_FAULT: Final = "internal error of the peer ({}): its log says more"
-"""Others read this for ever, and the text of an error may quote anything."""
+"""How long to wait for disconnected members, one of which may have an artifact that a job needs."""
+OUR_FAULT: Final = "internal error in the peer ({}); see its log for details"
+"""Only the exception type is included: the result is replicated permanently, and a message may contain anything."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class RunningTasks:
-    """The tasks that run here, by their claims. Each ends with a `TaskEnded`, whatever happens to it."""
+    """The tasks running on this machine, by claim. Each ends with a `TaskEnded` stimulus, whatever its outcome."""
 
     replica: Replica
     runner: Runner
@@ -53,7 +53,7 @@ class RunningTasks:
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
     steps: dict[Cid, str] = field(default_factory=dict[Cid, str])
-    """The present step of each task."""
+    """The current step of each task."""
     _scopes: dict[Cid, trio.CancelScope] = field(default_factory=dict[Cid, trio.CancelScope])
     _stops: dict[Cid, StopTask] = field(default_factory=dict[Cid, StopTask])
     _cleaning_up: set[Cid] = field(default_factory=set[Cid])
@@ -61,19 +61,19 @@ class RunningTasks:
     def __len__(self) -> int:
         return len(self._scopes)
 
-    def start(self, task: StartTask, copies: Copies, nursery: trio.Nursery) -> None:
-        """Runs a task in `nursery`."""
+    def start(self, task: StartTask, blob_fetcher: Copies, nursery: trio.Nursery) -> None:
+        """Start a task in `nursery`."""
         scope = self._scopes[task.claim] = trio.CancelScope()
-        nursery.start_soon(self._run, task, copies, scope)
+        nursery.start_soon(self._run, task, blob_fetcher, scope)
         self.metrics.task_started()
         self.metrics.jobs.started(task, self.replica.runs, self.wall_ms())
         log_start(task)
 
     def stop(self, effect: StopTask) -> None:
-        """Cancels a task, or lets it clean up where that is wanted."""
+        """Cancel a task, gracefully if the effect requests it."""
         scope = self._scopes.get(effect.claim)
         if scope is None:
-            return  # it has just ended by itself, and its `TaskEnded` is on the way
+            return  # the task has just finished, and its `TaskEnded` is queued
         self._stops[effect.claim] = effect
         self.workers.stop(effect)
         if effect.gently and self.runner.interrupt(effect.claim, effect.reason):
@@ -82,33 +82,33 @@ class RunningTasks:
             scope.cancel()
 
     def end_soon(self) -> None:
-        """The daemon is being stopped. Cancels what was stopped gently: nobody waits for what it comes to."""
+        """Prepare for daemon shutdown. Cancel the tasks that are cleaning up, since their results are not needed."""
         if self.unfinished is not None:
             self.unfinished.forget()
-        self.workers.end_duties("this daemon is being stopped")
+        self.workers.end_duties("the daemon is shutting down")
         for claim in self._cleaning_up:
             self._scopes[claim].cancel()
 
-    async def _run(self, task: StartTask, copies: Copies, scope: trio.CancelScope) -> None:
+    async def _run(self, task: StartTask, blob_fetcher: Copies, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()
         result: TaskResult | None = None
-        reason, unfit = "", False
-        store = self._store_of(task, copies)
+        reason, ineligible = "", False
+        store = self._store_of(task, blob_fetcher)
         try:
             with scope, self._noted(task):
-                result = await self._execute(task, copies, store)
-        except* Exception as errors:  # also beside a cancellation: what the task met while it cleaned up
-            blamed = user_error_in(errors)
-            if blamed is None:
-                # A fault that one job meets must not take this peer down, and then every peer that tries it.
-                log.exception("task failed by our own fault", run=task.run, task=task.task)
+                result = await self._execute(task, blob_fetcher, store)
+        except* Exception as errors:  # includes errors raised during cleanup after a cancellation
+            user_error = user_error_in(errors)
+            if user_error is None:
+                # A bug that one job triggers must not crash this peer, and then every peer that retries the job.
+                log.exception("task failed with an internal error", run=task.run, task=task.task)
                 result = TaskResult("failure", reason=OUR_FAULT.format(type(alone(errors)).__name__))
             else:
-                reason, unfit = blamed.message, isinstance(blamed, NotSealedForUs | NotServed | NoRoom)
+                reason, ineligible = user_error.message, isinstance(user_error, NotSealedForUs | NotServed | NoRoom)
         if scope.cancelled_caught:
             result = TaskResult("cancelled")
         if result is not None:
-            result = await self._complete(task, result, started_ms, copies.quotas)
+            result = await self._complete(task, result, started_ms, blob_fetcher.quotas)
             result = replace(result, artifacts=store.kept_artifacts, caches=store.kept_caches)
         self._log_end(task, result, reason, started_ms)
         self.metrics.task_ended(status := result.status if result else "cancelled")
@@ -116,10 +116,10 @@ class RunningTasks:
         del self._scopes[task.claim]
         self._cleaning_up.discard(task.claim)
         self.steps.pop(task.claim, None)
-        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, unfit))
+        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible))
 
     def _noted(self, task: StartTask) -> AbstractContextManager[None]:
-        """Notes that a job runs, which may be to blame if this daemon is killed; workers are no part of it."""
+        """Mark a job as running on disk, as a suspect if this daemon is killed. Worker tasks are not marked."""
         if self.unfinished is None or task.worker is not None:
             return nullcontext()
         return self.unfinished.noted(task.claim)
@@ -129,30 +129,30 @@ class RunningTasks:
         took_s = max(0, self.wall_ms() - started_ms) / 1000
         log_end(task, result, reason, self._stops.pop(task.claim, None), canceller, took_s)
 
-    def _store_of(self, task: StartTask, copies: Copies) -> BlobArtifactStore:
+    def _store_of(self, task: StartTask, blob_fetcher: Copies) -> BlobArtifactStore:
         return BlobArtifactStore(
             self.blobs,
             task.run,
             self._artifacts_of,
             caches=lambda: self.replica.coterie.caches,
-            fetch=lambda blob, depends: copies.need((blob,), (), RETURN_S_MAX if depends else 0.0, task.account),
-            put_file=lambda path: copies.quotas.put_file(self.blobs, path, task.account),
+            fetch=lambda blob, depends: blob_fetcher.need((blob,), (), RETURN_S_MAX if depends else 0.0, task.account),
+            put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
         )
 
     def _artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        """The artifacts of a run by its id, or by the number that its steps know it by."""
+        """Return the artifacts of a run, given its ID or the numeric ID that its steps see."""
         exact = self.replica.runs.get(RunId(run))
-        found = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
-        return self.replica.runs.artifacts(found[0]) if len(found) == 1 else ()
+        matches = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
+        return self.replica.runs.artifacts(matches[0]) if len(matches) == 1 else ()
 
-    async def _execute(self, task: StartTask, copies: Copies, store: BlobArtifactStore) -> TaskResult:
+    async def _execute(self, task: StartTask, blob_fetcher: Copies, store: BlobArtifactStore) -> TaskResult:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
-            await copies.need(blobs, (task.submitter,), member=task.account)
+            await blob_fetcher.need(blobs, (task.submitter,), member=task.account)
             for blob in blobs:
-                await self.blobs.file(blob)  # which may take a while
-        for kept in (kept for need in task.needs.values() for kept in need.kept.values()):
-            await copies.need((kept.blob,), (kept.peer, task.submitter), member=task.account)
+                await self.blobs.file(blob)  # this may have to reassemble the file, which can be slow
+        for stored_output in (stored_output for need in task.needs.values() for stored_output in need.kept.values()):
+            await blob_fetcher.need((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)
         if task.worker is not None:
             return await self.workers.run(task)
 
@@ -170,7 +170,7 @@ class RunningTasks:
             try:
                 cid = await quotas.adopt(self.blobs, path, task.account)
             except UserError as error:
-                log.warning("log not kept", run=task.run, task=task.task, reason=str(error))
+                log.warning("cannot store the job log", run=task.run, task=task.task, reason=str(error))
         if result.log is not None:
             quotas.note_blob(self.blobs, result.log, task.account)
         if result.steps is not None:

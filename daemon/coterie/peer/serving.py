@@ -1,4 +1,4 @@
-"""Answers what members ask for by `fetch`: blobs, and the logs of attempts that ran here."""
+"""The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
@@ -24,27 +24,27 @@ LogOf = Callable[[LogRequest], Cid | None]
 
 
 def _none(request: LogRequest) -> None:
-    """Where nobody knows the blobs of logs."""
+    """The default lookup, which never finds a log blob."""
     del request
 
 
-def server_of(blobs: Blobs, logs: Logs, log_of: LogOf = _none) -> Serve:
-    """Answers requests of members for the network. `log_of` knows the blobs of logs whose files are gone."""
+def server_of(blobs: Blobs, logs: Logs, find_log: LogOf = _none) -> Serve:
+    """Return a handler for fetch requests. `find_log` returns the blob of a finished log, whose file may be deleted."""
 
     @asynccontextmanager
     async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        del peer  # every member may read: the network lets in nobody else
+        del peer  # every member may read, and the network admits only members
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
                 if not blobs.has(request.blob):
-                    raise BadMessage("no such blob here")
+                    raise BadMessage("blob not found")
                 async with aclosing(read_blob(blobs, request.blob, request.offset)) as chunks:
                     yield chunks
             case LogRequest():
-                ended = log_of(request)
-                kept = ended is not None and blobs.has(ended)
-                log = read_blob(blobs, ended, request.offset) if ended and kept else _log(logs, request)
+                log_blob = find_log(request)
+                is_stored = log_blob is not None and blobs.has(log_blob)
+                log = read_blob(blobs, log_blob, request.offset) if log_blob and is_stored else _log(logs, request)
                 async with aclosing(log) as chunks:
                     yield chunks
             case _:
@@ -54,7 +54,7 @@ def server_of(blobs: Blobs, logs: Logs, log_of: LogOf = _none) -> Serve:
 
 
 def logs_in(runs: RunQueries) -> LogOf:
-    """The blobs of logs, as the results in the clock name them."""
+    """Return a function that looks up log blobs in the task results in the clock."""
 
     def log_of(request: LogRequest) -> Cid | None:
         run = runs.get(request.run)
@@ -71,11 +71,11 @@ async def _log(logs: Logs, request: LogRequest) -> AsyncGenerator[bytes]:
             async for chunk in log:
                 yield chunk
     except NotFound:
-        raise BadMessage("no such log here") from None
+        raise BadMessage("log not found") from None
 
 
 async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes]:
-    """The bytes of a blob that is here from `offset` on, or so many at its end, chunk by chunk."""
+    """Yield a local blob in chunks, starting at `offset`. A negative offset counts from the end."""
     async with trio.wrap_file(await trio.to_thread.run_sync(blobs.opened, cid)) as file:
         await file.seek(place_in(await file.seek(0, SEEK_END), offset))
         while chunk := await file.read(CHUNK_BYTES):
@@ -84,7 +84,7 @@ async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes
 
 @asynccontextmanager
 async def closing(chunks: AsyncIterator[bytes]) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """Ends a generator that was left unfinished here and now, not when the garbage collector comes by."""
+    """Close an unfinished async generator on exit instead of leaving it to the garbage collector."""
     try:
         yield chunks
     finally:

@@ -1,4 +1,4 @@
-"""Reports in the daemon's log how each job and each execution here ended, and why."""
+"""Log entries for the start and outcome of each job and execution on this machine."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
@@ -24,15 +24,15 @@ _ENDS: Final[dict[Status, str]] = {
 }
 _STOPS: Final[dict[Stop, str]] = {
     "cancelled": "cancelled",
-    "released": "given back",
-    "lost": "stopped, its lease is lost",
+    "released": "released",
+    "lost": "stopped after losing its lease",
 }
 
 log = structlog.get_logger(__name__)
 
 
 def log_start(task: StartTask) -> None:
-    """A task begins."""
+    """Log the start of a task."""
     if not _is_duty(task):
         log.info(f"{_kind(task)} started", **_names(task))
 
@@ -40,30 +40,30 @@ def log_start(task: StartTask) -> None:
 def log_end(
     task: StartTask, result: TaskResult | None, reason: str, stop: StopTask | None, canceller: str, took_s: float
 ) -> None:
-    """A task has ended, by itself or by `stop`. Without a result it is given back for `reason`."""
+    """Log that a task finished or was stopped by `stop`. A task without a result was released for `reason`."""
     if _is_duty(task):
         return
-    told, kind = {**_names(task), "took_s": round(took_s, 1)}, _kind(task)
+    fields, kind = {**_names(task), "took_s": round(took_s, 1)}, _kind(task)
     if stop is not None and (stop.why == "lost" or result is None or result.status == "cancelled"):
-        by = {"by": canceller} if canceller and stop.why == "cancelled" else {}
-        log.info(f"{kind} {_STOPS[stop.why]}", **told, **by, reason=stop.reason)
+        canceller_field = {"by": canceller} if canceller and stop.why == "cancelled" else {}
+        log.info(f"{kind} {_STOPS[stop.why]}", **fields, **canceller_field, reason=stop.reason)
     elif result is None:
-        log.warning(f"{kind} given back", **told, reason=reason)
+        log.warning(f"{kind} released", **fields, reason=reason)
     else:
-        log.info(f"{kind} {_ENDS[result.status]}", **told, **({"reason": result.reason} if result.reason else {}))
+        log.info(f"{kind} {_ENDS[result.status]}", **fields, **({"reason": result.reason} if result.reason else {}))
 
 
-def canceller_of(task: StartTask, runs: RunQueries, name_of: Callable[[PeerId], str]) -> str:
-    """The member who cancelled the run, or that task of it; empty where nobody did."""
+def canceller_of(task: StartTask, runs: RunQueries, get_name: Callable[[PeerId], str]) -> str:
+    """Return the name of the member that cancelled the run or the task, or an empty string if none did."""
     run = runs.get(task.run)
     if run is None:
         return ""
-    said = runs.cancellation(run) or runs.cancellation(run, task.task)
-    return "" if said is None else name_of(said[0].author)
+    cancellation = runs.cancellation(run) or runs.cancellation(run, task.task)
+    return "" if cancellation is None else get_name(cancellation[0].author)
 
 
 class ExecutionLog:
-    """Implements `engine.core.Observer`."""
+    """An engine observer that logs finished executions."""
 
     def committed(
         self,
@@ -72,11 +72,11 @@ class ExecutionLog:
         notes: "Sequence[KeptNote]",
         change: "ExecutionChange | None",
     ) -> None:
-        """Tells of the end."""
+        """Log the execution's outcome if this commit finishes it."""
         if change is None or change.ended_ms is None:
             return
-        told = {"workflow": live.record.workflow, "execution": live.record.id}
-        log.info(f"execution {change.state}", **told, **({"reason": change.reason} if change.reason else {}))
+        fields = {"workflow": live.record.workflow, "execution": live.record.id}
+        log.info(f"execution {change.state}", **fields, **({"reason": change.reason} if change.reason else {}))
 
 
 def _names(task: StartTask) -> dict[str, object]:
@@ -90,5 +90,5 @@ def _kind(task: StartTask) -> str:
 
 
 def _is_duty(task: StartTask) -> bool:
-    """`cluster/singleton_tasks.py` tells of these itself."""
+    """Return whether this is a singleton task. `cluster/singleton_tasks.py` logs those itself."""
     return task.worker is not None and task.workflow.startswith(DUTY_NAME)

@@ -1,4 +1,4 @@
-"""Notes on disk which jobs run, so that the daemon after a killed one can tell the others with which jobs it died."""
+"""An on-disk record of running jobs, so that after a crash the daemon can report which jobs it was running."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -12,25 +12,25 @@ BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class UnfinishedTasks:
-    """A folder with an empty file `<boot of the machine>.<claim>` for each claim whose task runs.
+    """A directory with an empty file `<boot ID>.<claim>` for each running task.
 
-    Only a killed process leaves files there that count. After a power cut the machine has another boot, and no job is
-    to blame; so nothing need be fsynced.
+    Only files from the current boot count, and only a killed process leaves those behind. After a power failure the
+    boot ID differs and no job is suspected, so the files need no fsync.
     """
 
-    def __init__(self, folder: Path, boot: str | None = None) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, boot: str | None = None) -> None:
+        self._folder = directory
         self._boot = boot or BOOT_ID_FILE.read_text().strip()
-        make_private_dir(folder)
+        make_private_dir(directory)
 
     def left(self) -> frozenset[Cid]:
-        """The claims whose tasks ran when a daemon was killed, since one was last stopped properly."""
+        """Return the claims whose tasks were running when a daemon was killed, since the last clean shutdown."""
         names = [file.name.split(".", 1) for file in self._folder.iterdir()]
         return frozenset(Cid(claim) for boot, claim in names if boot == self._boot)
 
     @contextmanager
     def noted(self, claim: Cid) -> Generator[None]:
-        """Keeps the note while the context stands. Raises DiskFailed."""
+        """Record a claim as running for the duration of the context. Raise DiskFailed on a disk error."""
         file = self._folder / f"{self._boot}.{claim}"
         with disk_errors(file):
             file.touch(mode=0o600)
@@ -40,6 +40,6 @@ class UnfinishedTasks:
             file.unlink(missing_ok=True)
 
     def forget(self) -> None:
-        """The daemon is being stopped: whatever ends it now, no job does."""
+        """Delete all records on shutdown, since no job is responsible for the daemon's exit from then on."""
         for file in self._folder.iterdir():
             file.unlink(missing_ok=True)

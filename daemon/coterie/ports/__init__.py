@@ -1,4 +1,4 @@
-"""The interfaces between the shell and the world. Real and in-memory adapters pass the same tests.
+"""The interfaces between the peer and its environment. Real and in-memory adapters pass the same tests.
 
-Their types are imported for type checkers alone: whoever handles them loads them.
+The types in their signatures are imported only for type checking, so importing this package is cheap.
 """

@@ -1,4 +1,4 @@
-"""Blobs: content-addressed files beside the clock."""
+"""Interfaces for blobs: content-addressed files that are stored outside the clock."""
 
 from __future__ import annotations
 
@@ -15,15 +15,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """A blob went to make room: at that time (Unix milliseconds), and why, as in "after 30 days"."""
+    """When a blob was evicted, in Unix milliseconds, and why, for example "after 30 days"."""
 
     at_ms: int
     why: str
 
 
 class KeptBlob(NamedTuple):
-    """A blob on this disk: the room that it takes there, its last use (Unix milliseconds), and whether it is a file or
-    lies packed."""
+    """A stored blob: its size on disk, its last use in Unix milliseconds, and whether it is a plain file or
+    compressed.
+    """
 
     cid: Cid
     bytes: int
@@ -32,68 +33,68 @@ class KeptBlob(NamedTuple):
 
 
 class Blobs(Protocol):
-    """Content-addressed files outside the clock. A blob that is present is whole and has its hash."""
+    """A store of content-addressed files. A blob that is present is complete and matches its hash."""
 
     def has(self, cid: Cid) -> bool:
-        """Is the whole blob here?"""
+        """Return whether the blob is stored locally."""
         ...
 
     def use(self, cid: Cid) -> bool:
-        """Is the whole blob here? Then it stays for a while, whoever makes room."""
+        """Return whether the blob is stored locally and, if so, protect it from eviction for a while."""
         ...
 
     def path(self, cid: Cid) -> Path:
-        """The file with the blob's bytes. Raises KeyError if it is not here."""
+        """Return the path of a file with the blob's content. Raise KeyError if the blob is not stored."""
         ...
 
     async def file(self, cid: Cid) -> Path:
-        """The same, for large blobs that may first have to be laid out as files."""
+        """Like `get_path`, but asynchronous, for large blobs that may first have to be reassembled into a file."""
         ...
 
     def opened(self, cid: Cid) -> BufferedReader:
-        """The blob's bytes, as a file to read in. Raises KeyError if it is not here."""
+        """Open the blob for reading. Raise KeyError if it is not stored."""
         ...
 
     def content(self, cid: Cid) -> bytes:
-        """All bytes of a small blob. Raises KeyError if it is not here."""
+        """Return the content of a small blob. Raise KeyError if it is not stored."""
         ...
 
     def size(self, cid: Cid) -> int:
-        """The number of its bytes. Raises KeyError if it is not here."""
+        """Return the blob's size in bytes. Raise KeyError if it is not stored."""
         ...
 
     def put(self, data: bytes) -> Cid:
-        """Stores bytes durably and names them."""
+        """Store bytes durably and return their CID."""
         ...
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes durably, in constant memory."""
+        """Store a file durably, using constant memory, and return its CID."""
         ...
 
     async def adopt(self, path: Path) -> Cid:
-        """Stores a file that never changes again, without a second copy where that can be."""
+        """Store an immutable file, without copying it if possible, and return its CID."""
         ...
 
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Stores what arrives if it hashes to `cid`. Raises BadMessage if it does not or is too large."""
+        """Store a stream of chunks. Raise BadMessage if the data does not hash to `cid` or is too large."""
         ...
 
     def remove(self, cid: Cid) -> None:
-        """Forgets a blob, if it is here; who has its file open can still read it."""
+        """Delete a blob if it is stored. Readers that have it open can continue."""
         ...
 
     def removal_of(self, cid: Cid) -> Removal | None:
-        """Tells when and why a blob went to make room; None if it did not, or has been fetched again."""
+        """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
         ...
 
 
 class Blocks(Protocol):
-    """The blocks of our blobs (see SPEC.md section 1), each by its SHA-256; none larger than 2 MiB."""
+    """The blocks of the local blobs (see SPEC.md section 1), by SHA-256 digest. A block is at most 2 MiB."""
 
     async def has(self, digest: bytes) -> bool:
-        """Is the block here?"""
+        """Return whether the block is stored locally."""
         ...
 
     async def read(self, digest: bytes) -> bytes | None:
-        """The block, or None if it is not here."""
+        """Return the block, or None if it is not stored."""
         ...

@@ -1,4 +1,4 @@
-"""The events on disk, and who checks their signatures."""
+"""Interfaces for event storage and signature verification."""
 
 from __future__ import annotations
 
@@ -14,118 +14,123 @@ if TYPE_CHECKING:
 
 
 class Checks(Protocol):
-    """Checks signatures elsewhere, while this process does something else. Neither call waits."""
+    """A verifier that checks signatures in the background. Neither method blocks."""
 
     def offer(self, frame: bytes) -> None:
-        """A frame of events waits for its turn."""
+        """Submit a queued frame of events for verification."""
         ...
 
     def signed(self, frame: bytes) -> Signed:
-        """The findings so far in a frame that was offered, and whose turn has come."""
+        """Return whatever has been verified so far in an offered frame that is about to be processed."""
         ...
 
 
 class Store(Protocol):
-    """Events as exact bytes, in an order in which parents come first. All calls are synchronous.
+    """A store of encoded events in topological order (parents first). All methods are synchronous.
 
-    Any method may raise `StoreFailed` (a UserError: disk full, read-only, corrupt); nothing is half done then.
+    Any method may raise `StoreFailed`, a UserError, if the store is full, read-only or corrupt. A failed call has no
+    partial effect.
     """
 
     def append(self, events: Sequence[Event]) -> None:
-        """Makes the events durable (fsynced) in one transaction; an event already held is passed over."""
+        """Store events durably (with fsync) in one transaction, skipping those that are already stored."""
         ...
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of a stored event."""
+        """Return the header of an event, or None if it is not stored."""
         ...
 
     def event(self, cid: Cid) -> Event | None:
-        """A stored event."""
+        """Return an event, or None if it is not stored."""
         ...
 
     def replay(self) -> Iterator[bytes]:
-        """All events, in the order of insertion."""
+        """Yield all events in insertion order."""
         ...
 
     def missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
-        """The next events not covered by `have`, in the order of insertion, about `bytes_max` bytes of them.
+        """Return about `bytes_max` bytes of the next events that `have` does not cover, in insertion order.
 
-        Returns (position to go on from, events); an empty list means the end. What a tip in `have` covers is the
-        chain of `prev` that ends in it. A tip that is not stored covers all of its author's events if it lies beyond
-        them (the asker is ahead), and none of them if it does not (there is a fork, or a tail was lost).
+        The result is (position to continue from, events), and an empty list marks the end. A tip in `have` covers the
+        `prev` chain that ends in it. A tip that is not stored covers all of its author's events if it is beyond them
+        (the requester is ahead), and none of them otherwise (there is a fork, or a tail was lost).
         """
         ...
 
     def select(self, events: Iterable[Cid]) -> list[bytes]:
-        """Those of the events that are stored, in the order of insertion."""
+        """Return those of `events` that are stored, in insertion order."""
         ...
 
     def count(self) -> int:
-        """The number of stored events."""
+        """Return the number of stored events."""
         ...
 
     def known_at(self, position: int) -> tuple[dict[PeerId, int], int]:
-        """By author the greatest number of an event up to a position, and the greatest Lamport time there."""
+        """Return each author's highest sequence number up to `position`, and the highest Lamport time up to it."""
         ...
 
     def last(self) -> tuple[int, bytes]:
-        """The position of the last event, and its hash; zero and nothing before the first."""
+        """Return the position and hash of the last event, or 0 and empty bytes if the store is empty."""
         ...
 
     def since(self, position: int) -> dict[PeerId, int]:
-        """By author the least number of an event that was stored after a position."""
+        """Return each author's lowest sequence number among the events stored after `position`."""
         ...
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's events whose numbers are greater than `after`, up to `until`."""
+        """Return the hashes of an author's events with sequence numbers above `after`, up to and including `until`."""
         ...
 
     @property
     def aside(self) -> Headers:
-        """Reads the events that are stored aside; it is good for the life of the store."""
+        """A reader for the staged events. It remains valid for the lifetime of the store."""
         ...
 
     def set_aside(self, events: Sequence[Event]) -> None:
-        """Stores events aside, in this order. Others may have forgotten what they follow from."""
+        """Add events to the staging area, in the given order. Their ancestors may have been pruned."""
         ...
 
     def drop_aside(self) -> None:
-        """Drops all that is stored aside."""
+        """Delete all staged events."""
         ...
 
     def swap_aside(self, checkpoints: Sequence[Cid], excerpt: Excerpt | None = None) -> None:
-        """Puts what is stored aside in the place of all events, in one step. Notes what was forgotten there, and the
-        place of an excerpt."""
+        """Atomically replace all events with the staged ones.
+
+        Also record the pruning checkpoints of the new log and, if it is a partial snapshot, its descriptor.
+        """
         ...
 
     def excerpt(self) -> Excerpt | None:
-        """The place of the excerpt that is stored; None of a whole clock."""
+        """Return the descriptor of the stored partial snapshot, or None if the store holds a full clock."""
         ...
 
     def forgotten(self) -> tuple[Event, ...]:
-        """The checkpoints by which events were dropped."""
+        """Return the checkpoint events under which events were pruned."""
         ...
 
     def forget(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
-        """Drops events up to a number of each author, but for those that last, in short steps."""
+        """Delete each author's events up to a sequence number, except those that `lasts` accepts. Yield small
+        batches.
+        """
         ...
 
     def give_back(self) -> bool:
-        """Gives some of the room of dropped events to the file system; says whether there is more."""
+        """Return some of the space of deleted events to the file system. Return whether more remains."""
         ...
 
     def quick_check(self) -> tuple[str, ...]:
-        """Lists the damage to the file itself; empty when all is well."""
+        """Return descriptions of any corruption in the database file, or nothing if it is intact."""
         ...
 
     def note(self, key: str, value: str) -> None:
-        """Keeps a small fact over restarts."""
+        """Store a small local value that persists across restarts."""
         ...
 
     def noted(self, key: str) -> str | None:
-        """The fact that was kept."""
+        """Return a value stored by `set_metadata`, or None."""
         ...
 
     def close(self) -> None:
-        """Ends the use of the file."""
+        """Close the store."""
         ...

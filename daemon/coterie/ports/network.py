@@ -1,4 +1,4 @@
-"""Other peers: how they are reached, remembered, and asked for files."""
+"""Interfaces for connecting to other peers, storing their addresses and downloading files."""
 
 from __future__ import annotations
 
@@ -15,55 +15,59 @@ if TYPE_CHECKING:
 
 
 Kind = Literal["member", "neighbour"]
-"""neighbour: no member, but it served us, as a relay or a bootstrap node does."""
+"""A "neighbour" is a non-member that has provided a service, such as a relay or a bootstrap node."""
 
 Source = Literal["given", "told", "found"]
-"""given: the owner named the address, by an invitation or in the settings; told: the peer itself says so, signed;
-found: somebody else says so, such as the DHT or the local network."""
+"""Where an address came from.
+
+"given": the user, through an invitation or the settings.
+"told": the peer itself, in a signed message.
+"found": a third party, such as the DHT or the local network.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class KnownAddress:
-    """A multiaddr without /p2p of its peer at the end. `failures` are those since it last worked."""
+    """A peer's multiaddr without the trailing /p2p part. `failures` counts the failures since the last success."""
 
     address: str
     source: Source = "told"
     worked_ms: int = 0
-    """The last connection to that address; 0 for never."""
+    """The time of the last successful connection to this address, or 0 if there was none."""
     failures: int = 0
     connect_ms: int = 0
-    """The time that it took to connect."""
+    """How long it took to connect."""
 
 
 @dataclass(frozen=True, slots=True)
 class KnownPeer:
-    """A peer and where it may be. `record` is its newest signed peer record, as it came; empty if none did."""
+    """A peer and its addresses. `record` is its latest signed peer record as received, or empty if there is none."""
 
     peer: PeerId
     kind: Kind = "member"
     seen_ms: int = 0
-    """The last time that it was connected; 0 for never."""
+    """The time at which the peer was last connected, or 0 if it never was."""
     addresses: tuple[KnownAddress, ...] = field(default=())
     record: bytes = b""
 
 
 class PeerStore(Protocol):
-    """Keeps the peer book over restarts. Methods may raise `StoreFailed`, as those of `Store`."""
+    """Persistent storage for the address book. As with `Store`, any method may raise `StoreFailed`."""
 
-    def keep_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
-        """Replaces what is known of the `kept` peers; one transaction, and one wait for the disk."""
+    def keep_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
+        """Replace the entries of some peers and delete those of others, in one transaction with one disk sync."""
         ...
 
     def known_peers(self) -> tuple[KnownPeer, ...]:
-        """All peers that were kept, in no order."""
+        """Return all stored peers, in no particular order."""
         ...
 
 
 Deliver = Callable[["Stimulus"], Awaitable[None]]
-"""Hands a stimulus to the peer; waits while its inbox is full, which is the back-pressure."""
+"""Passes a stimulus to the peer. It waits while the inbox is full, which provides backpressure."""
 
 Serve = Callable[["PeerId", bytes], AbstractAsyncContextManager[AsyncIterator[bytes]]]
-"""Answers a member's request with a stream of chunks. Raises BadMessage to refuse."""
+"""Responds to a member's request with a stream of chunks. It raises BadMessage to reject the request."""
 
 
 class Network(Protocol):
@@ -71,77 +75,81 @@ class Network(Protocol):
 
     @property
     def peer_id(self) -> PeerId:
-        """This peer's id."""
+        """This peer's ID."""
         ...
 
     def addresses(self) -> tuple[str, ...]:
-        """The multiaddrs (without /p2p) under which others can reach us."""
+        """Return the multiaddrs, without /p2p, at which other peers can reach this one."""
         ...
 
     def connected(self) -> frozenset[PeerId]:
-        """The peers with a live connection."""
+        """Return the peers that have an open connection."""
         ...
 
     def broadcast(self, data: bytes) -> None:
-        """Publishes by gossip; never waits. When too much is queued, the oldest is dropped and counted."""
+        """Publish by gossip without blocking. If the queue is full, the oldest message is dropped and counted."""
         ...
 
     def use_aliases(self, aliases: Aliases) -> None:
-        """Speaks, listens and shows this peer under these names from now on."""
+        """Use these aliases from now on for publishing, subscribing and advertising this peer."""
         ...
 
     def post(self, peer: PeerId, data: bytes) -> bool:
-        """Queues one frame without waiting; False if the peer is not connected or its queue is full."""
+        """Queue one frame without blocking. Return False if the peer is not connected or its queue is full."""
         ...
 
     async def send_on_each(self, peer: PeerId, data: bytes) -> None:
-        """Sends one frame on each connection to `peer`, if there are several: they may lead to different machines."""
-        ...
-
-    async def send(self, peer: PeerId, data: bytes) -> bool:
-        """The same, but waits for room in the queue, `send_timeout_s` at most."""
-        ...
-
-    def fetch(self, peer: PeerId, request: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Opens a stream of chunks that `peer`'s `Serve` answers. Raises `Unreachable` (also while iterating)."""
-        ...
-
-    def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
-        """From now on, and over restarts, stay connected to `peer`, redialling with backoff and jitter.
-
-        New addresses replace old. `record` is the signed peer record that says so, if one does.
+        """Send one frame on every connection to `peer` if there are several, since they may lead to different
+        machines.
         """
         ...
 
-    async def dismiss(self, peer: PeerId, farewell: Sequence[bytes]) -> None:
-        """Says the last frames to `peer` and closes all connections to it, within a second."""
+    async def send(self, peer: PeerId, data: bytes) -> bool:
+        """Like `post`, but wait up to `send_timeout_s` for space in the queue."""
+        ...
+
+    def fetch(self, peer: PeerId, request: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Open a stream of chunks from `peer`'s `Serve` handler. Raise `Unreachable` on failure, also while
+        iterating.
+        """
+        ...
+
+    def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
+        """Stay connected to `peer`, also across restarts, redialing with backoff and jitter.
+
+        `addresses` replaces the previous addresses. `record` is the signed peer record that lists them, if any.
+        """
+        ...
+
+    async def dismiss(self, peer: PeerId, final_frames: Sequence[bytes]) -> None:
+        """Send the final frames to `peer` and close all connections to it, within one second."""
         ...
 
     def drop(self, peer: PeerId, reason: str) -> None:
-        """Closes all connections to `peer` and refuses new ones for `penalty_s`."""
+        """Close all connections to `peer` and reject new ones for `penalty_s`."""
         ...
 
 
 class Unreachable(Exception):
-    """The other peer can't be reached, or broke off in the middle."""
+    """The peer cannot be reached, or the connection was interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Download:
-    """A file that is on its way. It is whole and the right one if its chunks come to an end without an error."""
+    """A file being downloaded. It is complete and verified if `chunks` ends without an error."""
 
     size_bytes: int | None
-    """None if that is not known before."""
+    """The size, or None if it is not known in advance."""
     chunks: AsyncIterator[bytes]
 
 
 class Exchange(Protocol):
-    """Gets files from IPFS nodes, members or not."""
+    """A downloader of files from IPFS nodes, whether or not they are members."""
 
     def download(self, cid: Cid, source: str) -> AbstractAsyncContextManager[Download]:
-        """The file `cid` of a peer: `source` is a multiaddr with /p2p/ and its id, or the id alone if it is connected.
+        """Download the file `cid` from `source`: a multiaddr with /p2p/ and a peer ID, or the ID of a connected peer.
 
-        Raises Unreachable (also while iterating), BadMessage for a file that is not sound, and UserError for a
-        directory or an address that is none.
+        Raise Unreachable if the transfer fails (also while iterating), BadMessage if the file fails verification, and
+        UserError if `cid` is a directory or `source` is invalid.
         """
         ...

@@ -1,4 +1,4 @@
-"""What runs tasks, and takes in their output and files."""
+"""Interfaces for running tasks and storing their logs, artifacts and caches."""
 
 from __future__ import annotations
 
@@ -16,96 +16,100 @@ if TYPE_CHECKING:
 
 
 class ArtifactStore(Protocol):
-    """Artifacts and caches, as one attempt sees them; all of them are blobs."""
+    """The artifacts and caches that one attempt can see. All of them are blobs."""
 
     def artifacts(self) -> tuple[Artifact, ...]:
-        """The artifacts of the run: those of ended jobs, and those that this attempt has kept."""
+        """Return the run's artifacts: those of finished jobs and those added by this attempt."""
         ...
 
     def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        """The artifacts of another run; none where nothing is known of it."""
+        """Return the artifacts of another run, or nothing if the run is unknown."""
         ...
 
     def is_taken(self, name: str) -> bool:
-        """Has the run an artifact of that name, which another one must not replace unasked?"""
+        """Return whether the run has an artifact with this name, which may be overwritten only on request."""
         ...
 
     def keep_artifact(self, artifact: Artifact) -> None:
-        """Adds one to the run; others see it when the attempt has ended."""
+        """Add an artifact to the run. Other jobs see it once the attempt has finished."""
         ...
 
     def drop_artifact(self, name: str) -> None:
-        """Takes an artifact out of the run, if there is one of that name."""
+        """Delete an artifact from the run, if it exists."""
         ...
 
     def caches(self) -> Iterable[Cache]:
-        """All caches that the coterie knows, newest first."""
+        """Return all caches in the coterie, newest first."""
         ...
 
     def keep_cache(self, cache: Cache) -> None:
-        """Adds one, unless there is one of that key, version and scope; others see it when the attempt has ended."""
+        """Add a cache unless one has the same key, version and scope. Other jobs see it once the attempt has
+        finished.
+        """
         ...
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes durably, in constant memory."""
+        """Store a file durably, using constant memory, and return its CID."""
         ...
 
     async def bring(self, blob: Cid) -> Path:
-        """The blob's file on this machine, fetched from whoever has it. Raises UserError where nobody has."""
+        """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
         ...
 
 
 class LogWriter(Protocol):
-    """Takes an attempt's output, line by line."""
+    """A line-oriented writer for an attempt's output."""
 
     def line(self, text: str) -> None:
-        """Adds a line with the present time. Secrets are masked before."""
+        """Append a line with the current time. Secrets must already be masked."""
         ...
 
 
 class Runner(Protocol):
-    """Runs one task on this machine."""
+    """An executor of tasks on this machine."""
 
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """Runs all steps and returns the result; on cancellation kills the whole process tree before it ends.
+        """Run all steps and return the result. If cancelled, kill the whole process tree before returning.
 
-        Every blob that the task names is present. `report` is told the name of each step (or job) as it starts.
-        What the steps keep goes into the `store`, and is no part of the result.
+        Every blob that the task references is present. `report` is called with the name of each step (or job) as it
+        starts. Artifacts and caches are added to `store` and are not part of the result.
         """
         ...
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
-        """Has a task end as GitHub cancels jobs: what asks for always() or cancelled() still runs, for a while.
+        """Cancel a task gracefully, as GitHub does: always() and cancelled() steps still run, for a limited time.
 
-        False where there is no such task yet, or no more.
+        Return False if the task has not started yet or has already finished.
         """
         ...
 
 
 class Launcher(Protocol):
-    """Knows registered workflows by their blobs."""
+    """A builder of submissions from the blobs of registered workflows."""
 
     def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
-        """The run to submit for an occasion; None where the filters of the workflow want none.
+        """Return the run to submit for a trigger, or None if the workflow's filters exclude it.
 
-        Every blob that `start` names is present, but for the source tree. Raises UserError, BadMessage.
+        Every blob that `start` references is present, except the source tree. Raise UserError or BadMessage on failure.
         """
         ...
 
 
 class Logs(Protocol):
-    """The output of attempts on this machine, while they run and after."""
+    """The logs of running and finished attempts on this machine."""
 
     def open(self, run: RunId, task: str, attempt: int) -> AbstractAsyncContextManager[LogWriter]:
-        """A new log; leaving the context closes it, and it can no longer grow."""
+        """Create a log. It is closed, and can no longer grow, when the context exits."""
         ...
 
     def finished(self, run: RunId, task: str, attempt: int) -> Path | None:
-        """The file of a closed log."""
+        """Return the file of a closed log, or None."""
         ...
 
     def read(self, run: RunId, task: str, attempt: int, offset: int, follow: bool) -> AsyncIterator[bytes]:
-        """The bytes from `offset` on; with `follow`, until the log is closed. Raises NotFound."""
+        """Yield a log from `offset`; with `follow`, continue until it is closed. Raise NotFound if it does not
+        exist.
+        """
         ...

@@ -1,1 +1,1 @@
-"""Checks the signatures of long answers in a process of its own, so that the peer's loop never waits for them."""
+"""Signature verification for bulk syncs in a separate process, so that it does not block the peer's loop."""

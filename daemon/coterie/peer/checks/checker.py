@@ -1,7 +1,8 @@
-"""The process beside the daemon: takes frames of events from a socket, and says which of the events are signed.
+"""The verifier subprocess: reads frames of events from a socket and reports which events are validly signed.
 
-A SOCK_SEQPACKET socket to the daemon is its standard input. A request is a number of 8 bytes and a frame; its answer
-the number and the SHA-256 of each event that is sound. It ends when the daemon does, or asks nothing for `IDLE_S` s.
+Standard input is a SOCK_SEQPACKET socket to the daemon. A request is an 8-byte number followed by a frame. The response
+is that number followed by the SHA-256 of each valid event. The process exits when the daemon does, or after `IDLE_S`
+seconds without a request.
 """
 
 import socket
@@ -17,7 +18,7 @@ IDLE_S: Final = 10.0
 
 
 def main() -> None:
-    """Answers until nobody asks any more."""
+    """Serve requests until the socket closes or is idle for too long."""
     daemon = socket.socket(fileno=0)
     daemon.settimeout(IDLE_S)
     try:

@@ -1,8 +1,8 @@
-"""The daemon's side: gives frames away as they come in, and knows what was found when their turn comes.
+"""The daemon's client for the verifier: submits frames on arrival and collects the results when they are processed.
 
-A third of the work with an event is its signature, and threads are no help: each check lets go of the interpreter for
-some 50 us, and then waits for it. Nobody waits for this process. What it has not checked when a frame's turn comes, the
-core checks itself; so it may be slow, or dead, and only time is lost.
+Signatures are a third of the cost of handling an event. Threads do not help, because each check releases the GIL for
+about 50 us and then waits to reacquire it. The daemon never waits for the verifier. The core verifies any frame whose
+result is not ready, so a slow or dead verifier only costs time.
 """
 
 import socket
@@ -23,14 +23,17 @@ ANSWER_BYTES_MAX: Final = NUMBER_BYTES + DIGEST_BYTES * EVENTS_PER_FRAME_MAX
 END_TIMEOUT_S: Final = 1.0
 RETRY_S: Final = 30.0
 FRAMES_BEFORE_START: Final = 16
-"""Large frames that come before there is a process: to start one costs as much as to check some 30 of them, just when
-a peer that has come back is in a hurry for the one or two frames that it missed."""
+"""The number of large frames that must arrive before the verifier is started.
+
+Starting it costs as much as verifying about 30 frames, which would delay a reconnecting peer that missed only one or
+two.
+"""
 
 log = structlog.get_logger(__name__)
 
 
 class SignatureChecks:
-    """Checks signatures in a process of its own, while there is work for it."""
+    """A signature verifier that runs in a subprocess, which is started on demand."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -38,44 +41,44 @@ class SignatureChecks:
         self._without = 0
         self._number = 0
         self._numbers: dict[int, int] = {}
-        """By the identities of the frames that wait for their turn: the numbers of the questions about them."""
+        """The request ID of each queued frame, by the frame's `id()`."""
         self._unasked: dict[int, bytes] = {}
         self._found: dict[int, Signed] = {}
 
     async def run(self) -> None:
-        """Keeps the process, each time from when it is wanted until it ends by itself; until cancelled."""
+        """Start the subprocess whenever it is needed and let it exit when idle, until cancelled."""
         while True:
             await self._wanted.wait()
-            ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-            ours.setblocking(False)
+            parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            parent_socket.setblocking(False)
             try:
-                with ours, theirs:
-                    await self._serve(ours, theirs)
-            except OSError as error:  # the machine has no room for one more process
-                log.warning("signatures are checked here", reason=str(error))
+                with parent_socket, child_socket:
+                    await self._serve(parent_socket, child_socket)
+            except OSError as error:  # the machine cannot start another process
+                log.warning("cannot start the signature verifier; verifying in the daemon", reason=str(error))
                 await trio.sleep(RETRY_S)
             self._wanted, self._without = trio.Event(), 0
 
-    async def _serve(self, ours: socket.socket, theirs: socket.socket) -> None:
+    async def _serve(self, parent_socket: socket.socket, child_socket: socket.socket) -> None:
         command = [sys.executable, "-P", "-m", checker.__name__]
-        process = await trio.lowlevel.open_process(command, stdin=theirs, stdout=subprocess.DEVNULL)
-        theirs.close()
-        self._socket = ours
+        process = await trio.lowlevel.open_process(command, stdin=child_socket, stdout=subprocess.DEVNULL)
+        child_socket.close()
+        self._socket = parent_socket
         try:
             await process.wait()
         finally:
             self._forget()
-            ours.close()
+            parent_socket.close()
             with trio.CancelScope(deadline=trio.current_time() + END_TIMEOUT_S, shield=True):
                 await process.wait()
 
     def _forget(self) -> None:
         self._socket = None
-        for known in (self._numbers, self._unasked, self._found):
-            known.clear()
+        for table in (self._numbers, self._unasked, self._found):
+            table.clear()
 
     def offer(self, frame: bytes) -> None:
-        """A frame of events waits for its turn."""
+        """Submit a queued frame of events for verification."""
         if self._socket is None:
             self._without += 1
             if self._without >= FRAMES_BEFORE_START:
@@ -87,36 +90,38 @@ class SignatureChecks:
         self._ask(self._socket)
 
     def signed(self, frame: bytes) -> Signed:
-        """The findings in a frame whose turn has come."""
-        number = self._numbers.get(id(frame))
-        if self._socket is None or number is None:
+        """Return the verification result for a frame that is about to be processed, if it is ready."""
+        request_id = self._numbers.get(id(frame))
+        if self._socket is None or request_id is None:
             return NOTHING_SIGNED
         self._collect(self._socket)
         del self._numbers[id(frame)]
-        self._unasked.pop(number, None)
+        self._unasked.pop(request_id, None)
         self._ask(self._socket)
-        return self._found.pop(number, NOTHING_SIGNED)
+        return self._found.pop(request_id, NOTHING_SIGNED)
 
     def _ask(self, connection: socket.socket) -> None:
-        """Sends as many questions as the socket takes."""
-        for number, frame in [*self._unasked.items()]:
+        """Send as many requests as the socket accepts."""
+        for request_id, frame in [*self._unasked.items()]:
             try:
-                connection.send(number.to_bytes(NUMBER_BYTES, "big") + frame)
-            except OSError:  # it has enough to do, or has just ended
+                connection.send(request_id.to_bytes(NUMBER_BYTES, "big") + frame)
+            except OSError:  # the verifier is busy or has just exited
                 return
-            del self._unasked[number]
+            del self._unasked[request_id]
 
     def _collect(self, connection: socket.socket) -> None:
-        """Takes the answers that are there; those about frames that have had their turn are of no use any more."""
-        waiting = set(self._numbers.values())
+        """Read the available responses, discarding those for frames that have already been processed."""
+        pending_ids = set(self._numbers.values())
         while True:
             try:
-                answer = connection.recv(ANSWER_BYTES_MAX)
+                response = connection.recv(ANSWER_BYTES_MAX)
             except OSError:
                 return
-            if not answer:
+            if not response:
                 return
-            number, digests = int.from_bytes(answer[:NUMBER_BYTES], "big"), answer[NUMBER_BYTES:]
-            if number in waiting:
-                pieces = (digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES))
-                self._found[number] = Signed(frozenset(pieces))
+            request_id, digests = int.from_bytes(response[:NUMBER_BYTES], "big"), response[NUMBER_BYTES:]
+            if request_id in pending_ids:
+                split_digests = (
+                    digests[offset : offset + DIGEST_BYTES] for offset in range(0, len(digests), DIGEST_BYTES)
+                )
+                self._found[request_id] = Signed(frozenset(split_digests))
