@@ -1,1 +1,1 @@
-"""Administration of one machine: the systemd service, backups and local testnets."""
+"""Machine administration: the systemd service, backups and local testnets."""

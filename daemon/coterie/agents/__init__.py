@@ -1,4 +1,4 @@
-"""What agents use: `coterie mcp`, a server of the Model Context Protocol. It is a client of the control socket.
+"""`coterie mcp`, a Model Context Protocol (MCP) server for agents. It is a client of the control socket.
 
-Nothing here decides what commands do: the tools do the same, and answer in few words.
+The tools have no logic of their own: they do the same as the CLI commands and return concise text.
 """

@@ -1,4 +1,4 @@
-"""`coterie mcp`."""
+"""The `coterie mcp` command."""
 
 import os
 import signal
@@ -20,55 +20,57 @@ Example:  claude mcp add coterie -- coterie mcp
 
 
 @click.command("mcp", epilog=EPILOG)
-@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon.")
-@click.option("--read-only", is_flag=True, help="Leave out the tools that run, rerun or cancel anything.")
+@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Path of the daemon's control socket.")
+@click.option("--read-only", is_flag=True, help="Omit the tools that start, rerun or cancel runs.")
 @click.option(
     "--tools",
-    "more",
+    "extra_tools",
     type=click.Choice(["p2p"]),
     multiple=True,
-    help="Add tools. p2p: those of earlier peer-to-peer libraries.",
+    help="Enable extra tools. p2p: the tools of earlier peer-to-peer libraries.",
 )
 @click.option(
     "--http",
     "port",
     type=click.IntRange(0, 65535),
     metavar="PORT",
-    help="Serve HTTP at a port of 127.0.0.1 instead.",
+    help="Serve HTTP on this port of 127.0.0.1 instead of using stdio.",
 )
 @click.option(
     "--token-file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="The token that agents send over HTTP  [default: a new one each time]",
+    help="File with the bearer token for HTTP clients.  [default: a new token on each start]",
 )
-def mcp(socket: Path | None, read_only: bool, more: tuple[str, ...], port: int | None, token_file: Path | None) -> None:
+def mcp(
+    socket: Path | None, read_only: bool, extra_tools: tuple[str, ...], port: int | None, token_file: Path | None
+) -> None:
     """Let an agent run workflows and read their results.
 
-    The agent starts this command, and speaks the Model Context Protocol with it on standard input and output. The
-    library for that comes with `coterie[mcp]`.
+    The agent starts this command and communicates with it over standard input and output, using the Model Context
+    Protocol. Requires the `coterie[mcp]` extra.
     """
     if token_file and port is None:
-        raise UserError("--token-file is for agents that come over HTTP", "add --http PORT, or leave it out")
+        raise UserError("--token-file requires --http", "add --http PORT, or omit --token-file")
     try:
         from coterie.agents.server import build_server, serve
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] not in LIBRARY:
             raise
         raise UserError(
-            f"the library for the Model Context Protocol is missing: {error}",
-            "install it where this command is: pip install 'coterie[mcp]'",
+            f"the Model Context Protocol library is not installed: {error}",
+            "install it in this command's environment: pip install 'coterie[mcp]'",
         ) from None
 
-    if chosen := chosen_socket(socket):
-        os.environ["COTERIE_SOCKET"] = str(chosen.absolute())  # the tools of `coterie.p2p` look there, too
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # nothing is lost, and a thread that reads input cannot be woken
-    server = build_server(read_only=read_only, with_p2p="p2p" in more)
+    if socket_path := chosen_socket(socket):
+        os.environ["COTERIE_SOCKET"] = str(socket_path.absolute())  # also used by the `coterie.p2p` tools
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # no state to save, and the stdin thread cannot be interrupted
+    server = build_server(read_only=read_only, with_p2p="p2p" in extra_tools)
     if port is not None:
         from coterie.agents.http_server import serve_http
 
         serve_http(server, port, token_file)
         return
     if sys.stdin.isatty():
-        say("waiting for an agent on standard input; Ctrl-C ends this. How agents start it: coterie mcp --help")
+        say("waiting for an agent on standard input; press Ctrl-C to exit. For setup, see: coterie mcp --help")
     serve(server)

@@ -1,7 +1,7 @@
-"""Serves the tools over HTTP on this machine's loopback, for agents that cannot start the command themselves.
+"""Serves the tools over HTTP on the loopback interface, for agents that cannot start the command themselves.
 
-Every user and every job with a network reaches a port of loopback, and so does any page in a browser. So each request
-has to bring a token; the protocol's library refuses hosts and origins that are not this machine.
+Any local user, job with network access or web page can reach a loopback port, so every request needs a bearer token.
+The MCP library also rejects non-local Host and Origin headers.
 """
 
 import socket
@@ -24,7 +24,7 @@ HOST: Final = "127.0.0.1"
 TOKEN_BYTES: Final = 32
 TOKEN_CHARS_MIN: Final = 20
 TOKEN_CHARS_MAX: Final = 1000
-_REFUSED: Final = b"this needs the header `Authorization: Bearer TOKEN`, with the token of `coterie mcp --http`\n"
+_REFUSED: Final = b"send the header `Authorization: Bearer TOKEN` with the token from `coterie mcp --http`\n"
 
 Scope = Mapping[str, Any]
 Receive = Callable[[], Awaitable[Any]]
@@ -33,16 +33,18 @@ App = Callable[[Any, Receive, Send], Awaitable[None]]
 
 
 def serve_http(server: MCPServer[Any], port: int, token_file: Path | None) -> None:
-    """Answers agents until the process is ended. Raises UserError for a port that is taken, and for a weak token."""
+    """Serve until the process is terminated. Raise UserError if the port is unavailable or the token is weak."""
     token = _read_token(token_file) if token_file else token_urlsafe(TOKEN_BYTES)
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             listener.bind((HOST, port))
         except OSError as error:
-            raise UserError(f"port {port} cannot be used: {error.strerror}", "name another one, or 0 for any") from None
-        say(f"agents find this at http://{HOST}:{listener.getsockname()[1]}/mcp")
-        say(f"they send the header: Authorization: Bearer {f'(what is in {token_file})' if token_file else token}")
+            raise UserError(
+                f"cannot listen on port {port}: {error.strerror}", "choose another, or 0 for any port"
+            ) from None
+        say(f"listening on http://{HOST}:{listener.getsockname()[1]}/mcp")
+        say(f"required header: Authorization: Bearer {f'(contents of {token_file})' if token_file else token}")
         config = Config()
         config.bind = [f"fd://{listener.detach()}"]
         config.errorlog = None
@@ -50,11 +52,11 @@ def serve_http(server: MCPServer[Any], port: int, token_file: Path | None) -> No
 
 
 def guarded(app: App, token: str) -> App:
-    """Lets only requests with the token through."""
-    wanted = f"Bearer {token}".encode()
+    """Wrap an ASGI app so that it rejects requests without the token."""
+    expected = f"Bearer {token}".encode()
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan" or compare_digest(_authorization(scope), wanted):
+        if scope["type"] == "lifespan" or compare_digest(_authorization(scope), expected):
             await app(scope, receive, send)
         elif scope["type"] == "http":
             headers = [(b"content-type", b"text/plain"), (b"www-authenticate", b"Bearer")]
@@ -71,9 +73,11 @@ def _authorization(scope: Scope) -> bytes:
 
 
 def _read_token(file: Path) -> str:
-    """The token that somebody chose. Raises UserError for one that can be guessed."""
-    hint = "make one: openssl rand -hex 32"
+    """Read a token from a file. Raise UserError if it is weak or malformed."""
+    hint = "generate one with: openssl rand -hex 32"
     token = read_given(file, TOKEN_CHARS_MAX, hint).decode(errors="replace").strip()
     if len(token) < TOKEN_CHARS_MIN or not token.isascii() or not token.isprintable() or " " in token:
-        raise UserError(f"{file}: a token has at least {TOKEN_CHARS_MIN} letters and digits, and no blanks", hint)
+        raise UserError(
+            f"{file}: the token must have at least {TOKEN_CHARS_MIN} printable ASCII characters and no spaces", hint
+        )
     return token

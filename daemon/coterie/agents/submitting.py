@@ -1,4 +1,4 @@
-"""Submits what an agent names: a workflow's file, or the text of one."""
+"""Submits a workflow that an agent supplies as a file path or as text."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,32 +13,33 @@ from coterie.p2p.workflows import as_file
 from coterie_protocols.errors import UserError
 
 Value = str | int | float | bool
-"""The types that an input of a workflow may have."""
+"""The allowed types of a workflow input."""
 
 
 def submit_workflow(client: Client, workflow: str, inputs: Mapping[str, Value], event: str) -> RunDocument:
-    """Submits it, with the source tree around the file if a step needs it; a text has none. Returns coterie.run/1.
+    """Submit a workflow and return a coterie.run/1 document.
 
-    Raises UserError for what the coterie cannot run.
+    A file's source tree is included if a step needs it; inline text has no source tree. Raise UserError if the coterie
+    cannot run the workflow.
     """
     if not workflow.strip():
-        raise UserError("there is no workflow", "name a file, such as ci.yml, or give the text of one")
-    with as_file(workflow) as named:
-        file = WorkflowPath().convert(str(named), None, None)
+        raise UserError("`workflow` is empty", "pass a file path, such as ci.yml, or the workflow's text")
+    with as_file(workflow) as path:
+        file = WorkflowPath().convert(str(path), None, None)
         if file.is_dir():
-            raise UserError(f"{file} is a folder", "name one of the workflow files in it")
+            raise UserError(f"{file} is a directory", "specify one of the workflow files in it")
         return _submit(client, file, inputs, event)
 
 
 def _submit(client: Client, file: Path, inputs: Mapping[str, Value], event: str) -> RunDocument:
     if is_engine_workflow(file):
         if event:
-            raise UserError("event is for GitHub Actions files", "leave it out")
+            raise UserError("`event` only applies to GitHub Actions workflows", "omit it")
         return Handles(client.path).submit(file, inputs, placement="job").document
-    given = [f"{name}={input_text(value)}" for name, value in inputs.items()]
+    assignments = [f"{name}={input_text(value)}" for name, value in inputs.items()]
     try:
-        return submit_file(client, file, inputs=given, event=event or None)
+        return submit_file(client, file, inputs=assignments, event=event or None)
     except UserError as error:
         if "--input " in error.hint:
-            error.hint = 'inputs is an object: {"NAME": "VALUE"}'
+            error.hint = 'pass inputs as an object: {"NAME": "VALUE"}'
         raise

@@ -1,6 +1,6 @@
-"""The tools that agents have for the runs of a coterie. Each answers with a short text that names the next call.
+"""The MCP tools. Each returns a short text that suggests the next call.
 
-The docstrings are what an agent reads of a tool, and cost it their length in every conversation.
+The docstrings are the tool descriptions. Keep them concise: they use the agent's context in every conversation.
 """
 
 from collections.abc import Callable
@@ -25,121 +25,128 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.workers import TASK_EVENT
 
 WAIT_S: Final = 45
-"""Many agents give up a call after a minute."""
+"""The default wait. Many agents time out a call after one minute."""
 WAIT_S_MAX: Final = 600
 RUNS_LOOKED_THROUGH: Final = 1000
 EXPLAINED_MAX: Final = 20
 
-Run = Annotated[str, Field(description="Id, its beginning, or `last`")]
-Job = Annotated[str, Field(description="Id of a job")]
+Run = Annotated[str, Field(description="Run ID, ID prefix, or `last`")]
+Job = Annotated[str, Field(description="Job ID")]
 
 
 def run_workflow(
-    workflow: Annotated[str, Field(description="Path of a workflow file, or its text")],
+    workflow: Annotated[str, Field(description="Workflow file path, or YAML text")],
     inputs: dict[str, Value] | None = None,
     event: Annotated[str, Field(description="Default: push, else workflow_dispatch")] = "",
 ) -> str:
-    """Runs a GitHub Actions workflow on the coterie's machines, with the files around it as they are now, uncommitted
-    changes too. Returns at once."""
+    """Start a GitHub Actions workflow on the coterie, using the file's working tree including uncommitted changes.
+    Returns immediately.
+    """
     run = submit_workflow(find_client(None), workflow, inputs or {}, event)
     jobs = ", ".join(named(job["id"]) for job in run["jobs"][:EXPLAINED_MAX])
     return f"{run_line(run)}\njobs: {jobs}\nnext: {call('wait_for_run', run=short_run(run['run']))}"
 
 
 def wait_for_run(run: Run, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] = WAIT_S) -> str:
-    """Waits for the end of a run, and tells what became of it as get_run does."""
-    client, found = _seen(run)
-    until = monotonic() + seconds
+    """Wait up to `seconds` for a run to finish or need approval, then report as get_run does."""
+    client, run_document = _seen(run)
+    deadline = monotonic() + seconds
     with suppress(TimeoutError):
-        if found["status"] not in ENDED:
-            for event, document in client.events(found["run"], seconds):
-                found = document if event == "run" else found
-                if found["status"] in ENDED or is_waiting_for_approval(found) or monotonic() > until:
+        if run_document["status"] not in ENDED:
+            for event, document in client.events(run_document["run"], seconds):
+                run_document = document if event == "run" else run_document
+                if run_document["status"] in ENDED or is_waiting_for_approval(run_document) or monotonic() > deadline:
                     break
-    return run_report(client, found)
+    return run_report(client, run_document)
 
 
 def get_run(run: Run) -> str:
-    """Shows a run and its jobs; of failed ones the failed step, its last lines, and errors with files and lines."""
+    """Show a run and its jobs, with the failed steps, their last log lines and error annotations."""
     return run_report(*_seen(run))
 
 
 def list_runs(
     status: Annotated[str, Field(description="queued, running, success, failure or cancelled")] = "",
-    workflow: Annotated[str, Field(description="Part of its name")] = "",
+    workflow: Annotated[str, Field(description="Substring of the workflow name")] = "",
     limit: Annotated[int, Field(ge=1, le=100)] = 10,
 ) -> str:
-    """Lists runs, the newest first."""
+    """List runs, newest first."""
     runs = find_client(None).runs(RUNS_LOOKED_THROUGH)["runs"]
-    found = [
+    matches = [
         run
         for run in runs
         if run["event"] != TASK_EVENT
         and status in ("", run["status"])
         and workflow.casefold() in run["workflow"].casefold()
     ]
-    if not found:
-        return "no such run" if status or workflow else f"no runs yet; next: {call('run_workflow', workflow='ci.yml')}"
-    more = [f"and {len(found) - limit} older ones"] if len(found) > limit else []
-    return "\n".join([*map(run_line, found[:limit]), *more, f"next: {call('get_run', run=short_run(found[0]['run']))}"])
+    if not matches:
+        return (
+            "no matching runs"
+            if status or workflow
+            else f"no runs yet; next: {call('run_workflow', workflow='ci.yml')}"
+        )
+    overflow = [f"and {len(matches) - limit} older runs"] if len(matches) > limit else []
+    return "\n".join(
+        [*map(run_line, matches[:limit]), *overflow, f"next: {call('get_run', run=short_run(matches[0]['run']))}"]
+    )
 
 
 def get_logs(
     run: Run,
-    job: Annotated[str, Field(description="Default: the first that failed")] = "",
+    job: Annotated[str, Field(description="Default: the first failed job")] = "",
     lines: Annotated[int, Field(ge=1, le=500)] = 100,
-    search: Annotated[str, Field(description="Only lines with this text")] = "",
-    before: Annotated[int, Field(ge=0, description="Only lines above this number")] = 0,
+    search: Annotated[str, Field(description="Only lines containing this text")] = "",
+    before: Annotated[int, Field(ge=0, description="Only lines before this line number")] = 0,
 ) -> str:
-    """Shows the last lines that a job printed."""
+    """Show the last lines of a job's log."""
     return log_part(*_seen(run), job, lines, search, before)
 
 
 def explain_run(run: Run, job: Job = "") -> str:
-    """Tells why jobs wait, were skipped or failed."""
-    client, found = _seen(run)
-    steps = explain_jobs(found, client.members(), job or None)["steps"]
+    """Explain why jobs are waiting, were skipped or failed."""
+    client, run_document = _seen(run)
+    steps = explain_jobs(run_document, client.members(), job or None)["steps"]
     lines = [
         line
         for step in steps[:EXPLAINED_MAX]
         for line in (f"job {named(step['step'])}: {step['state']}, because", *quoted_text(step["why"]))
     ]
-    more = [f"and {len(steps) - EXPLAINED_MAX} more jobs"] if len(steps) > EXPLAINED_MAX else []
-    return "\n".join([*lines, *more] or ["every job succeeded at its first try"])
+    overflow = [f"and {len(steps) - EXPLAINED_MAX} more jobs"] if len(steps) > EXPLAINED_MAX else []
+    return "\n".join([*lines, *overflow] or ["every job succeeded on its first attempt"])
 
 
 def rerun(
     run: Run,
-    job: Annotated[str, Field(description="Only this job, and what depends on it")] = "",
-    everything: Annotated[bool, Field(description="Also what succeeded")] = False,
+    job: Annotated[str, Field(description="Only this job and its dependents")] = "",
+    everything: Annotated[bool, Field(description="Also rerun successful jobs")] = False,
 ) -> str:
-    """Runs again what failed in an ended run, with the same files. After a change of files use run_workflow."""
+    """Rerun the failed jobs of a finished run with the same files. If files changed, use run_workflow."""
     client = find_client(None)
-    found = _of_coterie(find_target(client, run))
-    failed = not job and not everything and found["placement"] == "job"
-    again = client.rerun(found["run"], {"failed": failed, "job": job or None, "secrets": {}})
-    return f"{run_line(again)}\nnext: {call('wait_for_run', run=short_run(again['run']))}"
+    run_document = _of_coterie(find_target(client, run))
+    failed = not job and not everything and run_document["placement"] == "job"
+    new_run = client.rerun(run_document["run"], {"failed": failed, "job": job or None, "secrets": {}})
+    return f"{run_line(new_run)}\nnext: {call('wait_for_run', run=short_run(new_run['run']))}"
 
 
 def cancel_run(run: Run, reason: str = "") -> str:
-    """Stops a run."""
+    """Cancel a run."""
     client = find_client(None)
-    found = _of_coterie(find_target(client, run))
-    return run_line(client.cancel(found["run"], reason))
+    run_document = _of_coterie(find_target(client, run))
+    return run_line(client.cancel(run_document["run"], reason))
 
 
 def get_artifact(
     run: Run,
     name: Annotated[str, Field(description="Default: list the artifacts")] = "",
-    file: Annotated[str, Field(description="Show this text file in it")] = "",
+    file: Annotated[str, Field(description="Text file in the artifact to show")] = "",
 ) -> str:
-    """Lists the artifacts of a run, the files in one, or shows a text file."""
-    client, found = _seen(run)
-    return read_artifact(client, found, name, file) if name else list_artifacts(client, found)
+    """List a run's artifacts, list the files in an artifact, or show one text file."""
+    client, run_document = _seen(run)
+    return read_artifact(client, run_document, name, file) if name else list_artifacts(client, run_document)
 
 
 def get_status() -> str:
-    """Shows the machines of the coterie, their labels and free slots, and what is wrong with this one."""
+    """Show the coterie's machines, their labels and free slots, and problems on this machine."""
     return coterie_report(find_client(None))
 
 
@@ -156,15 +163,15 @@ ACTING: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run
 
 
 def _seen(name: str) -> tuple[Client, RunDocument]:
-    """A run of the coterie, or one that `coterie run` kept here, and whom to ask about it."""
-    client, found = find_run_with(find_client(None), name)
-    return client, _of_coterie(found)
+    """Find a coterie run or a local run saved by `coterie run`. Return the client that serves it, and the run."""
+    client, run_document = find_run_with(find_client(None), name)
+    return client, _of_coterie(run_document)
 
 
-def _of_coterie(found: RunOrExecutionDocument) -> RunDocument:
-    if is_execution(found):
+def _of_coterie(run_document: RunOrExecutionDocument) -> RunDocument:
+    if is_execution(run_document):
         raise UserError(
-            f"{found['id']} is an execution of this machine's engine, for which there is no tool",
-            f"look at it by the command: coterie workflow status {found['id']}",
+            f"{run_document['id']} is a local engine execution, which these tools do not support",
+            f"inspect it with: coterie workflow status {run_document['id']}",
         )
-    return found
+    return run_document

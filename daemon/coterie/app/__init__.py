@@ -1,4 +1,4 @@
-"""Puts the daemon together, and prepares what it needs: a coterie to belong to, a lock, a log.
+"""Assembles the daemon and sets up its prerequisites: coterie membership, the instance lock and logging.
 
-It may import every room but `cli`; no room but `cli` imports it.
+This package may import any package except `cli`. Only `cli` imports it.
 """

@@ -1,4 +1,4 @@
-"""Runs a daemon: builds its parts from the settings, lets them work, and stops them in order."""
+"""Runs the daemon: builds its components from the settings, starts them, and shuts them down in order."""
 
 import random
 import secrets
@@ -46,57 +46,57 @@ log = structlog.get_logger(__name__)
 
 
 def run_daemon(settings: Settings) -> int:
-    """Runs one peer until SIGTERM or SIGINT; returns the exit code. Raises UserError where it can't go on."""
+    """Run a peer until SIGTERM or SIGINT and return the exit code. Raise UserError on a fatal error."""
     configure_log(settings.log_level, settings.log_format)
     require_founding(settings.data_dir)
     with instance_lock(settings.data_dir):
         key = load_or_create_identity(settings.data_dir / IDENTITY_FILE)
-        founding = read_founding(settings.data_dir, key)
+        membership = read_founding(settings.data_dir, key)
         try:
             with LoopWatch() as watch:
-                trio.run(_run, as_joined(settings, founding), key, founding, clock=BootClock(), instruments=[watch])
+                trio.run(_run, as_joined(settings, membership), key, membership, clock=BootClock(), instruments=[watch])
         except BaseExceptionGroup as group:
             raise user_error_in(group) or group from None
     return 0
 
 
-async def _run(settings: Settings, key: SigningKey, founding: Founding) -> None:
+async def _run(settings: Settings, key: SigningKey, membership: Founding) -> None:
     notify = ServiceNotify.from_environment()
-    if said := removal_of(settings.data_dir):
-        await serve_removed(settings, said, notify)
+    if removal_notice := removal_of(settings.data_dir):
+        await serve_removed(settings, removal_notice, notify)
         return
-    if not founding.is_let_in:
-        let_in = await be_let_in(key, founding, settings, network_settings(settings, founding, None), notify)
-        if let_in is None:
+    if not membership.is_let_in:
+        admitted = await be_let_in(key, membership, settings, network_settings(settings, membership, None), notify)
+        if admitted is None:
             return
-        founding = let_in
+        membership = admitted
     store = SqliteStore(settings.data_dir / STORE_FILE)
     blobs = KeptBlobs(settings.data_dir / "blobs", settings.blob_bytes_max)
-    served = ServedJobs.below(settings.data_dir, unix_ms)
-    jobs = replace(
-        runner_settings(settings), niceness=STEP_NICENESS, policy=settings.policy.policy(), on_job=served.begin
+    audit_log = ServedJobs.below(settings.data_dir, unix_ms)
+    job_settings = replace(
+        runner_settings(settings), niceness=STEP_NICENESS, policy=settings.policy.policy(), on_job=audit_log.begin
     )
-    runner = LocalRunner(settings.data_dir / "work", blobs, jobs, unix_ms, key)
+    runner = LocalRunner(settings.data_dir / "work", blobs, job_settings, unix_ms, key)
     try:
         if killed := await runner.clean():
-            log.warning("killed what an earlier daemon left running", processes=killed)
+            log.warning("killed processes left by a previous daemon", processes=killed)
         async with runner.ready() as isolation:
             engine = await runner.engine()
-            log.info("isolation of jobs", by=str(isolation), containers=str(engine or "none"))
-            shown = isolation_view(isolation, settings.slots)
-            if shown.problem:
-                log.warning(shown.problem, remedy=shown.remedy)
+            log.info("job isolation", by=str(isolation), containers=str(engine or "none"))
+            isolation_status = isolation_view(isolation, settings.slots)
+            if isolation_status.problem:
+                log.warning(isolation_status.problem, remedy=isolation_status.remedy)
             if not isolation.takes_jobs:
                 settings = settings.model_copy(update={"slots": 0})
-            programs = labels_in(settings.github.runner_dir)
-            labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *programs)
-            parts = assemble(settings, key, founding, store, blobs, runner, labels, shown)
-            await _open(settings, key, founding, parts, notify)
-            parts.snapshot.write(parts.peer.replica)
-            said = parts.peer.removal
-        if said:
-            note_removal(settings.data_dir, said)
-            await serve_removed(settings, said, notify)
+            runner_labels = labels_in(settings.github.runner_dir)
+            labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
+            components = assemble(settings, key, membership, store, blobs, runner, labels, isolation_status)
+            await _open(settings, key, membership, components, notify)
+            components.snapshot.write(components.peer.replica)
+            removal_notice = components.peer.removal
+        if removal_notice:
+            note_removal(settings.data_dir, removal_notice)
+            await serve_removed(settings, removal_notice, notify)
     finally:
         notify.close()
         blobs.close()
@@ -104,45 +104,47 @@ async def _run(settings: Settings, key: SigningKey, founding: Founding) -> None:
     log.info("stopped")
 
 
-async def _open(settings: Settings, key: SigningKey, founding: Founding, parts: Parts, notify: ServiceNotify) -> None:
-    replica = parts.peer.replica
+async def _open(
+    settings: Settings, key: SigningKey, membership: Founding, components: Parts, notify: ServiceNotify
+) -> None:
+    replica = components.peer.replica
     index = BlockIndex(settings.data_dir / "blocks.db")
     with (
-        closing(parts.executions),
+        closing(components.executions),
         closing(index),
-        closing(parts.quotas),
+        closing(components.quotas),
         control_socket(settings.socket, settings.socket_group) as listener,
-        closing(parts.tracing) if parts.tracing else nullcontext(),
+        closing(components.tracing) if components.tracing else nullcontext(),
     ):
         async with (
-            parts.executions.opened(),
+            components.executions.opened(),
             open_network(
                 key,
-                replace(network_settings(settings, founding, parts.store), aliases=replica.coterie.aliases()),
-                parts.peer.deliver,
-                server_of(parts.blobs, parts.logs, logs_in(replica.runs)),
+                replace(network_settings(settings, membership, components.store), aliases=replica.coterie.aliases()),
+                components.peer.deliver,
+                server_of(components.blobs, components.logs, logs_in(replica.runs)),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),
                 lambda: replica.members,
-                parts.store,
-                BlockFiles(parts.blobs, index),
+                components.store,
+                BlockFiles(components.blobs, index),
                 replica.coterie.awaited_members,
             ) as network,
         ):
-            remember_port(settings, network, parts.store)
-            await _live(settings, key, parts, network, listener, notify)
+            remember_port(settings, network, components.store)
+            await _live(settings, key, components, network, listener, notify)
 
 
 async def _live(
     settings: Settings,
     key: SigningKey,
-    parts: Parts,
+    components: Parts,
     network: Libp2pNetwork,
     listener: socket.socket,
     notify: ServiceNotify,
 ) -> None:
-    peer, stopping = parts.peer, trio.Event()
-    running = assemble_services(settings, key, parts, network, stopping)
+    peer, stopping = components.peer, trio.Event()
+    assembled = assemble_services(settings, key, components, network, stopping)
     control = partial(
         serve_control,
         incoming_dir=settings.data_dir / "incoming",
@@ -153,9 +155,9 @@ async def _live(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signal, stopping)
         nursery.start_soon(_stop_when_removed, peer, stopping)
-        for work in running.work:
+        for work in assembled.work:
             nursery.start_soon(work)
-        nursery.start_soon(control, listener, running.daemon, running.services)
+        nursery.start_soon(control, listener, assembled.daemon, assembled.services)
         nursery.start_soon(notify.watchdog, lambda: peer.inbox_depth() < settings.inbox_max)
         note_version(settings.data_dir)
         name = peer.replica.coterie.name
@@ -163,13 +165,13 @@ async def _live(
         log.info("ready", peer=key.peer_id, coterie=name, socket=str(settings.socket))
         await stopping.wait()
         if peer.removal:
-            notify.status(peer.removal)  # the process goes on, to say so
+            notify.status(peer.removal)  # the process keeps running to report the removal
         else:
-            notify.stopping("giving back what runs")
+            notify.stopping("releasing running jobs")
         log.info("stopping")
-        async with trio.open_nursery() as ending:
-            ending.start_soon(parts.executions.stop)
-            ending.start_soon(partial(peer.stop, finish=settings.shutdown == "finish"))
+        async with trio.open_nursery() as shutdown_nursery:
+            shutdown_nursery.start_soon(components.executions.stop)
+            shutdown_nursery.start_soon(partial(peer.stop, finish=settings.shutdown == "finish"))
         nursery.cancel_scope.cancel()
 
 

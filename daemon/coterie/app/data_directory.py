@@ -1,7 +1,7 @@
-"""The data directory of a daemon: what `founding.cbor` says of its coterie, and the lock for one daemon at a time.
+"""The daemon's data directory: the membership record, and the lock that allows only one daemon at a time.
 
-`founding.cbor` holds the first events of the clock as this peer knows them, and where to find members. A peer that has
-an invitation and has met no member yet knows one event alone, its own entry.
+The membership record, `founding.cbor`, holds the first events of the clock and the addresses of members. A peer that
+has an invitation but has not yet reached a member has only one event, its own join event.
 """
 
 import fcntl
@@ -29,12 +29,12 @@ IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
 FOUNDING_BYTES_MAX: Final = 256 * 1024
 _FORMAT: Final = "coterie.founding/1"
-"""The format of a file that names none; a version that changes it adds `format`."""
+"""The format of a file without a `format` key. A version that changes the format must add that key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Founding:
-    """The coterie of a data directory."""
+    """The coterie that a data directory belongs to, and this peer's place in it."""
 
     peer: PeerId
     coterie: Cid
@@ -46,51 +46,57 @@ class Founding:
     events: tuple[Event, ...]
     contacts: dict[PeerId, tuple[str, ...]]
     group_secret: bytes = b""
-    """The secret of the group key in the invitation, until this peer is let in."""
+    """The group key secret from the invitation. It is stored only until this peer is admitted."""
 
     @property
     def is_let_in(self) -> bool:
-        """Does it know the genesis? If not, a member must still tell what this peer's entry follows from."""
+        """Whether the record has the genesis event. If not, a member must still send the join event's ancestors."""
         return self.events[0].header.coterie is None
 
     @property
     def used_recovery_key(self) -> bool:
-        """Did it come by an invitation without an end?"""
-        own = self.events[-1].ops[0]
-        return isinstance(own, Join) and own.certificate.expires_ms == ENDLESS_MS
+        """Whether this peer joined with an invitation that never expires."""
+        entry_op = self.events[-1].ops[0]
+        return isinstance(entry_op, Join) and entry_op.certificate.expires_ms == ENDLESS_MS
 
 
 def read_founding(data_dir: Path, key: SigningKey) -> Founding:
-    """Reads the file that `found` or `join` left. Raises UserError if there is none, or it is damaged."""
+    """Read the membership record. Raise UserError if it is missing, unreadable or corrupt."""
     path = data_dir / FOUNDING_FILE
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         raise nothing_here(data_dir) from None
     except OSError as error:
-        raise UserError(f"{path} can't be read: {error.strerror}", "let the daemon's user own data_dir") from None
+        raise UserError(
+            f"cannot read {path}: {error.strerror}", "make the daemon's user the owner of data_dir"
+        ) from None
     try:
-        f = Fields(decode_value_untrusted(data, FOUNDING_BYTES_MAX), "founding")
-        require_known_format(path, f.raw("format"), _FORMAT)
-        return _read(f, key)
+        fields = Fields(decode_value_untrusted(data, FOUNDING_BYTES_MAX), "founding")
+        require_known_format(path, fields.raw("format"), _FORMAT)
+        return _read(fields, key)
     except BadMessage as error:
-        hint = "restore it from a backup, or join as another peer with another --data-dir"  # one key, one history
-        raise UserError(f"{path} is damaged: {error}", hint) from None
+        hint = "restore it from a backup, or join as a new peer with another --data-dir"  # a key has one history
+        raise UserError(f"{path} is corrupt: {error}", hint) from None
 
 
 def nothing_here(data_dir: Path) -> UserError:
-    """The error where neither `found` nor `join` was ever."""
-    return UserError(f"{data_dir} belongs to no coterie", "run `coterie init` or `coterie join TOKEN` first")
+    """Return the error for a data directory in which no coterie was created or joined."""
+    return UserError(f"{data_dir} does not belong to a coterie", "run `coterie init` or `coterie join TOKEN` first")
 
 
-def _read(f: Fields, key: SigningKey) -> Founding:
-    events = f.items("events", TOKEN_EVENTS_MAX + 1, _event)
-    contacts = f.mapping("contacts", 16, _texts)
+def _read(fields: Fields, key: SigningKey) -> Founding:
+    events = fields.items("events", TOKEN_EVENTS_MAX + 1, _event)
+    contacts = fields.mapping("contacts", 16, _texts)
     peers = {decode_peer_id_untrusted(peer): addresses for peer, addresses in contacts.items()}
-    slots = None if f.raw("slots") is None else f.integer("slots", 0, 10_000)
-    coterie_name = f.text("coterie_name", 64) if f.has("coterie_name") else ""
-    founding = founding_of(events, key, f.text("name"), f.texts("labels", 64), slots, peers, coterie_name)
-    return replace(founding, group_secret=f.hex("group_key", GROUP_KEY_BYTES)) if f.has("group_key") else founding
+    slots = None if fields.raw("slots") is None else fields.integer("slots", 0, 10_000)
+    coterie_name = fields.text("coterie_name", 64) if fields.has("coterie_name") else ""
+    membership = founding_of(events, key, fields.text("name"), fields.texts("labels", 64), slots, peers, coterie_name)
+    return (
+        replace(membership, group_secret=fields.hex("group_key", GROUP_KEY_BYTES))
+        if fields.has("group_key")
+        else membership
+    )
 
 
 def _event(value: object) -> Event:
@@ -112,41 +118,41 @@ def founding_of(
     contacts: dict[PeerId, tuple[str, ...]],
     coterie_name: str = "",
 ) -> Founding:
-    """Reads the coterie of the peer that has `key` from its events. Raises BadMessage if they are not its own.
+    """Build the membership record for `key` from its events. Raise BadMessage if they do not admit that key.
 
-    `coterie_name` is what the invitation said; the genesis knows better.
+    `coterie_name` comes from the invitation. The name in the genesis event takes precedence.
     """
-    first = events[0].ops[0] if events and events[0].ops else None
+    first_op = events[0].ops[0] if events and events[0].ops else None
     coterie = events[0].header.coterie if events else None
-    if isinstance(first, Genesis):
+    if isinstance(first_op, Genesis):
         members = resolve_authority(op for event in events for op in authority_ops(event)).members
         roles = members[key.peer_id].roles if key.peer_id in members else None
-        coterie, coterie_name = events[0].cid, first.name
+        coterie, coterie_name = events[0].cid, first_op.name
     else:
-        own = isinstance(first, Join) and events[0].header.author == key.peer_id
-        roles = frozenset(first.certificate.roles) if isinstance(first, Join) and own else None
+        is_own_event = isinstance(first_op, Join) and events[0].header.author == key.peer_id
+        roles = frozenset(first_op.certificate.roles) if isinstance(first_op, Join) and is_own_event else None
     if coterie is None or roles is None:
-        raise BadMessage(f"it is not for the key in {IDENTITY_FILE}")
+        raise BadMessage(f"it does not match the key in {IDENTITY_FILE}")
     return Founding(key.peer_id, coterie, coterie_name, tuple(sorted(roles)), name, labels, slots, events, contacts)
 
 
-def write_founding(data_dir: Path, founding: Founding) -> None:
-    """Replaces the file."""
+def write_founding(data_dir: Path, membership: Founding) -> None:
+    """Write the membership record durably, replacing any existing one."""
     value: dict[str, Value] = {
-        "events": [event.data for event in founding.events],
-        "name": founding.name,
-        "labels": list(founding.labels),
-        "slots": founding.slots,
-        "contacts": {peer: list(addresses) for peer, addresses in founding.contacts.items()},
-        **({} if founding.is_let_in else {"coterie_name": founding.coterie_name}),
-        **({"group_key": founding.group_secret.hex()} if founding.group_secret else {}),
+        "events": [event.data for event in membership.events],
+        "name": membership.name,
+        "labels": list(membership.labels),
+        "slots": membership.slots,
+        "contacts": {peer: list(addresses) for peer, addresses in membership.contacts.items()},
+        **({} if membership.is_let_in else {"coterie_name": membership.coterie_name}),
+        **({"group_key": membership.group_secret.hex()} if membership.group_secret else {}),
     }
     write_file_durably(data_dir / FOUNDING_FILE, encode(value), mode=0o600)
 
 
 @contextmanager
 def instance_lock(data_dir: Path) -> Generator[None]:
-    """Holds the directory until the context is left, or the process dies however it may. Raises UserError."""
+    """Lock the data directory until the context exits or the process dies. Raise UserError if it is already locked."""
     make_private_dir(data_dir)
     path = data_dir / "lock"
     with disk_errors(path):
@@ -167,6 +173,6 @@ def _take(file: int, data_dir: Path) -> None:
     except BlockingIOError:
         owner = os.pread(file, 32, 0).decode(errors="replace").strip()
         raise UserError(
-            f"another daemon uses {data_dir}" + (f" (pid {owner})" if owner else ""),
-            "see it: coterie status; stop it: coterie down; or give this one another --data-dir",
+            f"another daemon is using {data_dir}" + (f" (pid {owner})" if owner else ""),
+            "inspect it with `coterie status`, stop it with `coterie down`, or use another --data-dir",
         ) from None

@@ -1,7 +1,7 @@
-"""Reads what a data directory says of a membership that has ended, and where the rest of that membership is kept.
+"""Records that this machine was removed from its coterie, and archives the files of the old membership.
 
-`removal.txt` has by whom and when this machine was removed. `coterie join` and `coterie init` begin anew there, with
-another key.
+`removal.txt` says who removed the machine and when. `coterie join` and `coterie init` then start over in the same data
+directory with a new key.
 """
 
 import time
@@ -17,29 +17,29 @@ OF_MEMBERSHIP: Final = (
     *(IDENTITY_FILE, FOUNDING_FILE, STORE_FILE, "state.snapshot"),
     *("room.db", "logs", "unfinished", REMOVAL_FILE),
 )
-"""The files that are of use to this one key alone. Blobs, settings, secrets and local runs stay in their places."""
+"""The files that are tied to the current key. Blobs, settings, secrets and local runs are not moved."""
 
 
 def removal_of(data_dir: Path) -> str:
-    """Says by whom and when the machine was removed; empty where it was not."""
+    """Return the removal notice, or "" if the machine has not been removed."""
     try:
         return (data_dir / REMOVAL_FILE).read_text(encoding="utf-8", errors="replace")[:SAID_CHARS_MAX].strip()
     except OSError:
         return ""
 
 
-def note_removal(data_dir: Path, said: str) -> None:
-    """Keeps that over restarts."""
-    write_file_durably(data_dir / REMOVAL_FILE, f"{said}\n".encode(), mode=0o600)
+def note_removal(data_dir: Path, notice: str) -> None:
+    """Save the removal notice so that it survives restarts."""
+    write_file_durably(data_dir / REMOVAL_FILE, f"{notice}\n".encode(), mode=0o600)
 
 
 def set_aside(data_dir: Path) -> Path:
-    """Moves what the old membership left into a folder of its own, and returns that. Raises UserError."""
+    """Move the old membership's files into a new subdirectory and return it. Raise UserError on failure."""
     with instance_lock(data_dir):
-        aside = data_dir / time.strftime("former-%Y%m%d-%H%M%S")
-        with disk_errors(aside):
-            aside.mkdir(mode=0o700)
+        archive_dir = data_dir / time.strftime("former-%Y%m%d-%H%M%S")
+        with disk_errors(archive_dir):
+            archive_dir.mkdir(mode=0o700)
             for name in OF_MEMBERSHIP:
-                for path in sorted(data_dir.glob(f"{name}*")):  # a database has files beside it
-                    path.rename(aside / path.name)
-    return aside
+                for path in sorted(data_dir.glob(f"{name}*")):  # includes a database's -wal and -shm files
+                    path.rename(archive_dir / path.name)
+    return archive_dir

@@ -1,4 +1,4 @@
-"""The event loop of the daemon: its clock, the signals that end it, and a watch for what holds it up."""
+"""The daemon's event loop: its clock, shutdown signals, and a watchdog for tasks that block it."""
 
 import signal
 import sys
@@ -14,22 +14,25 @@ import trio
 
 
 class BootClock(trio.abc.Clock):
-    """Seconds since the machine was started, those in which it was suspended included (CLOCK_BOOTTIME).
+    """A clock that counts seconds since boot, including time spent suspended (CLOCK_BOOTTIME).
 
-    trio's own clock stands still meanwhile. Then a laptop that wakes up would hold its claims for as long as before it
-    fell asleep, when the others have long given its tasks to somebody else: leases would not end first at the holder.
+    Trio's default clock stops during suspend. A laptop that resumes would then consider its claims valid long after
+    other peers have reassigned its tasks. A lease must expire at its holder first.
     """
 
     def start_clock(self) -> None:
-        """Does nothing: the clock runs already."""
+        """Do nothing: the clock is always running."""
 
     def current_time(self) -> float:
-        """Now."""
+        """Return the seconds since boot."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """The wait for a deadline. A machine that slept meanwhile is late by what the kernel's own timer still lacks,
-        which is at most a second here: gossip's heart beats that often."""
+        """Return the time to sleep until `deadline`.
+
+        After a suspend, the wakeup is late by the time left on the kernel's timer. That is at most one second, the
+        interval of the gossip heartbeat.
+        """
         return deadline - self.current_time()
 
 
@@ -40,9 +43,9 @@ log = structlog.get_logger(__name__)
 
 
 class LoopWatch(trio.abc.Instrument):
-    """An instrument for `trio.run`, and around that a context in the same thread: another thread looks at it.
+    """A trio instrument that logs tasks that block the event loop, as seen from a background thread.
 
-    It costs the loop about a microsecond for each step of a task.
+    Enter it as a context manager around `trio.run`, in the same thread. It costs about a microsecond per task step.
     """
 
     def __init__(self) -> None:
@@ -52,11 +55,11 @@ class LoopWatch(trio.abc.Instrument):
         self._thread = threading.Thread(target=self._look, name="loop-watch", daemon=True)
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        """Called by trio before it lets a task go on."""
+        """Record the task and the time at which its step starts."""
         self._step = (task, time.monotonic())
 
     def before_io_wait(self, timeout: float) -> None:
-        """Called by trio when all tasks have had their turn."""
+        """Record that the loop is idle."""
         self._step = None
 
     def __enter__(self) -> Self:
@@ -70,19 +73,21 @@ class LoopWatch(trio.abc.Instrument):
         self._thread.join()
 
     def _look(self) -> None:
-        told = None
+        reported_step = None
         while not self._ending.wait(HELD_S_MAX / 2):
             step = self._step
-            if step is None or step is told or time.monotonic() - step[1] < HELD_S_MAX:
+            if step is None or step is reported_step or time.monotonic() - step[1] < HELD_S_MAX:
                 continue
             frame = sys._current_frames().get(self._loop)
-            if step is self._step:  # the stack is of this step
-                told = step
-                log.warning("one task holds up all others", task=step[0].name, for_s=HELD_S_MAX, stack=_stack(frame))
+            if step is self._step:  # still the same step, so the stack belongs to it
+                reported_step = step
+                log.warning(
+                    "a task is blocking the event loop", task=step[0].name, for_s=HELD_S_MAX, stack=_stack(frame)
+                )
 
 
 def _stack(frame: FrameType | None) -> str:
-    """The innermost calls, the last one first."""
+    """Format the innermost stack frames, most recent call first."""
     calls: list[str] = []
     while frame is not None and len(calls) < FRAMES_MAX:
         code = frame.f_code
@@ -92,18 +97,18 @@ def _stack(frame: FrameType | None) -> str:
 
 
 def ending_signals() -> tuple[signal.Signals, ...]:
-    """The signals that end a daemon properly: also that of a terminal that is closed, unless `nohup` is to keep it."""
-    is_kept = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
-    return (signal.SIGTERM, signal.SIGINT) if is_kept else (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    """Return the signals that trigger a graceful shutdown. SIGHUP is included unless it is ignored, as by `nohup`."""
+    ignores_hangup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    return (signal.SIGTERM, signal.SIGINT) if ignores_hangup else (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 async def stop_on_signal(stopping: trio.Event) -> None:
-    """Sets `stopping` at the first of them."""
+    """Set `stopping` when a shutdown signal arrives."""
     with trio.open_signal_receiver(*ending_signals()) as signals:
         await stop_at_first(signals, stopping)
 
 
 async def stop_at_first(signals: AsyncIterator[int], stopping: trio.Event) -> None:
-    """Sets `stopping` at the first signal that somebody else receives."""
+    """Set `stopping` when a signal arrives on an existing receiver."""
     async for _ in signals:
         stopping.set()

@@ -1,7 +1,7 @@
-"""Makes a peer a member of a coterie: `found` makes one, `join` redeems an invitation. No daemon is needed.
+"""Creates a coterie or joins one with an invitation. Neither needs a running daemon.
 
-Both leave a founding file in the data directory. After a `join` with a short token the daemon completes it, with what
-the first member tells (`letting_in`).
+Both write a membership record to the data directory. After a join with a short token, the daemon completes the record
+with events from the first member it reaches (see `pending_join`).
 """
 
 import secrets
@@ -37,47 +37,47 @@ from coterie_protocols.membership.invitation import (
 )
 from coterie_protocols.merkle_clock import MerkleClock
 
-NEW_ONE: Final = "ask for a new one: coterie invite"
+NEW_ONE: Final = "ask an admin for a new one: coterie invite"
 
 
 def found(data_dir: Path, name: str, recovery_secret: bytes | None = None) -> Founding:
-    """Makes the key if there is none, and a new coterie called `name`. Raises UserError.
+    """Create a coterie called `name`, and this peer's key if it has none. Raise UserError on failure.
 
-    The secret is that of its recovery key, if it is to have one.
+    `recovery_secret` is the secret of the optional recovery key.
     """
     recovery = None if recovery_secret is None else invite_key(recovery_secret).peer_id
     nonce = secrets.token_bytes(16)
     _require_acceptable(Genesis(name, nonce))
     key = _prepare(data_dir)
     genesis = found_coterie(key, name, nonce, unix_ms(), recovery)
-    founding = founding_of((genesis,), key, "", (), None, {})
-    write_founding(data_dir, founding)
-    return founding
+    membership = founding_of((genesis,), key, "", (), None, {})
+    write_founding(data_dir, membership)
+    return membership
 
 
 def found_with_recovery_key(data_dir: Path, name: str) -> tuple[Founding, str]:
-    """Does the same, and returns also the recovery key, which is kept nowhere. Raises UserError."""
+    """Create a coterie like `init_coterie`, and also return its recovery key, which is not stored anywhere."""
     secret = secrets.token_bytes(SECRET_BYTES)
-    founding = found(data_dir, name, secret)
-    key, entry = load_or_create_identity(data_dir / IDENTITY_FILE), IssuerEntry(founding.coterie, 1)
-    return founding, invitation_to_text(recovery_invitation(key, founding.coterie, entry, secret, name))
+    membership = found(data_dir, name, secret)
+    key, entry = load_or_create_identity(data_dir / IDENTITY_FILE), IssuerEntry(membership.coterie, 1)
+    return membership, invitation_to_text(recovery_invitation(key, membership.coterie, entry, secret, name))
 
 
 def join(data_dir: Path, text: str, name: str | None, labels: tuple[str, ...], slots: int) -> Founding:
-    """Makes the key if there is none, and redeems the invitation. Raises UserError."""
+    """Redeem an invitation, creating this peer's key if it has none. Raise UserError on failure."""
     token = read_token(text)
     _require_other(data_dir, token.certificate)
     _require_unexpired(token.certificate)
     key = _prepare(data_dir)
-    given = name or (token.newcomer if isinstance(token, Invitation) else "")
-    member = _NewMember(key, given or socket.gethostname().split(".")[0][:64] or "peer", labels, slots)
-    founding = member.invited(token) if isinstance(token, Invitation) else member.joined(token)
-    write_founding(data_dir, founding)
-    return founding
+    requested_name = name or (token.newcomer if isinstance(token, Invitation) else "")
+    member = _NewMember(key, requested_name or socket.gethostname().split(".")[0][:64] or "peer", labels, slots)
+    membership = member.invited(token) if isinstance(token, Invitation) else member.joined(token)
+    write_founding(data_dir, membership)
+    return membership
 
 
 def require_founding(data_dir: Path) -> None:
-    """Raises UserError where neither `found` nor `join` was ever here; touches nothing."""
+    """Raise UserError if no coterie was created or joined in `data_dir`. This does not modify the directory."""
     if not (data_dir / FOUNDING_FILE).exists():
         raise nothing_here(data_dir)
 
@@ -88,59 +88,59 @@ def _prepare(data_dir: Path) -> SigningKey:
     if removal_of(data_dir):
         set_aside(data_dir)
     if (data_dir / FOUNDING_FILE).exists() and not read_founding(data_dir, load_or_create_identity(path)).is_let_in:
-        with instance_lock(data_dir):  # the daemon may be about to be let in
+        with instance_lock(data_dir):  # a running daemon may be about to be admitted
             (data_dir / FOUNDING_FILE).unlink()
-            path.unlink()  # others may know it by an entry that failed, and one key has one history
-    # A store without its founding counts too: the same key would write a second history beside the one in there.
+            path.unlink()  # peers may have seen the failed join event, and a key must have only one history
+    # A store without a membership record also counts: reusing the key would fork the history in that store.
     if (data_dir / FOUNDING_FILE).exists() or (data_dir / STORE_FILE).exists():
         raise UserError(
-            f"{data_dir} belongs to a coterie already", "use another --data-dir, or remove this one to start afresh"
+            f"{data_dir} already belongs to a coterie", "use another --data-dir, or delete this one to start over"
         )
     return load_or_create_identity(path)
 
 
 def _require_other(data_dir: Path, certificate: Certificate) -> None:
-    """Refuses an invitation to the own coterie: most likely nobody was found there."""
+    """Reject an invitation to the current coterie. The user is probably retrying because no member was reachable."""
     if not (data_dir / FOUNDING_FILE).exists() or removal_of(data_dir):
         return
-    founding = read_founding(data_dir, load_or_create_identity(data_dir / IDENTITY_FILE))
-    own = founding.events[-1].ops[0]
-    if not founding.is_let_in and isinstance(own, Join) and own.certificate.invite == certificate.invite:
-        raise UserError("this machine has this invitation already", "go on with: coterie up")
-    if founding.is_let_in and founding.coterie == certificate.coterie:
+    membership = read_founding(data_dir, load_or_create_identity(data_dir / IDENTITY_FILE))
+    entry_op = membership.events[-1].ops[0]
+    if not membership.is_let_in and isinstance(entry_op, Join) and entry_op.certificate.invite == certificate.invite:
+        raise UserError("this machine has already accepted this invitation", "continue with: coterie up")
+    if membership.is_let_in and membership.coterie == certificate.coterie:
         raise UserError(
-            f"this machine belongs to {founding.coterie_name} already",
-            "start it with `coterie up`; if it finds nobody there, name one member's address in `bootstrap`",
+            f"this machine already belongs to {membership.coterie_name}",
+            "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`",
         )
 
 
 def read_token(text: str) -> Invitation | LongToken:
-    """The invitation in a text. Raises UserError."""
+    """Parse an invitation token. Raise UserError if it is invalid."""
     try:
         return pasted_token_untrusted(text)
     except BadMessage as error:
         raise UserError(
-            f"the invitation can't be used: {error}", "paste the whole word that `coterie invite` printed"
+            f"invalid invitation: {error}", "paste the complete token printed by `coterie invite`"
         ) from None
 
 
 def _require_unexpired(certificate: Certificate) -> None:
     now_ms = unix_ms()
     if now_ms > certificate.expires_ms:
-        clock = f"if this machine's clock, at {rfc3339(now_ms)}, is right"
-        expired = f"the invitation has expired, at {rfc3339(certificate.expires_ms)}"
-        raise UserError(expired, f"ask for a new one, {clock}: coterie invite")
+        clock_caveat = f"if this machine's clock ({rfc3339(now_ms)}) is correct"
+        message = f"the invitation expired at {rfc3339(certificate.expires_ms)}"
+        raise UserError(message, f"{clock_caveat}, ask for a new invitation: coterie invite")
 
 
 def _require_acceptable(op: Genesis | Join) -> None:
-    """Refuses names that no member could read."""
-    if why := objection(op):
-        raise UserError(f"this can't be recorded: {why}", "use a shorter name, and fewer or shorter labels")
+    """Reject names and labels that other members could not decode."""
+    if reason := objection(op):
+        raise UserError(f"invalid name or labels: {reason}", "use a shorter name, and fewer or shorter labels")
 
 
 @dataclass(frozen=True, slots=True)
 class _NewMember:
-    """This peer, as it joins by a token."""
+    """This peer's identity while it joins with a token."""
 
     key: SigningKey
     name: str
@@ -148,7 +148,7 @@ class _NewMember:
     slots: int
 
     def invited(self, invitation: Invitation) -> Founding:
-        """Its entry is written over events that it does not know yet."""
+        """Build a membership record whose join event depends on events that this peer does not have yet."""
         certificate = invitation.certificate
         contacts: dict[PeerId, tuple[str, ...]] = {certificate.issuer: ()}
         for contact in invitation.contacts:
@@ -157,9 +157,13 @@ class _NewMember:
         return replace(self._founding((entry,), contacts, invitation.name), group_secret=invitation.group_secret)
 
     def joined(self, token: LongToken) -> Founding:
-        """The token has all that the entry follows from."""
+        """Build a complete membership record. A long token contains all ancestors of the join event."""
         certificate = token.certificate
-        entries = [e.header for e in token.events if e.header.author == certificate.issuer and e.header.seq == 1]
+        entries = [
+            event.header
+            for event in token.events
+            if event.header.author == certificate.issuer and event.header.seq == 1
+        ]
         if not entries:
             raise UserError("the invitation is incomplete", NEW_ONE)
         events = (*token.events, self._entry(certificate, SigningKey(token.invite_seed), entries[0]))
@@ -177,16 +181,18 @@ class _NewMember:
         try:
             return founding_of(events, self.key, self.name, self.labels, self.slots, contacts, name)
         except BadMessage:
-            raise UserError("the invitation is not by an admin", "ask an admin for one: coterie invite") from None
+            raise UserError(
+                "the invitation was not issued by an admin", "ask an admin for one: coterie invite"
+            ) from None
 
 
 def _check(events: tuple[Event, ...]) -> None:
-    """An invitation that no member would accept is better refused here than silently there."""
+    """Validate the events locally, because members would reject an invalid invitation without any feedback."""
     clock = MerkleClock(events[0].cid)
     try:
         for event in events:
             clock.insert(event)
     except BadMessage as error:
-        raise UserError(f"the invitation is not valid: {error}", NEW_ONE) from None
+        raise UserError(f"invalid invitation: {error}", NEW_ONE) from None
     if len(clock.events) != len(events):
         raise UserError("the invitation is incomplete", NEW_ONE)

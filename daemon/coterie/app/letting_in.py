@@ -1,7 +1,7 @@
-"""The daemon of a machine that is no member: of one that was invited by a short token, or of one that was removed.
+"""The daemon's behavior while this machine is not a member: before admission, and after removal.
 
-The former looks for a member that lets it in; any will do, be it of an earlier release. Meanwhile the log and every
-command say what is missing. The latter says so to every command, and does nothing else.
+A machine invited with a short token searches for any member that admits it, even one running an earlier release. Until
+then, the log and every command report why it is waiting. A removed machine only reports its removal.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -34,62 +34,68 @@ log = structlog.get_logger(__name__)
 
 INBOX_MAX: Final = 64
 PATIENCE_S: Final = 15.0
-"""After so long without an answer the log says what to do about it; then again after twice that time, and so on."""
+"""The delay before the first warning that this machine has not been admitted. It doubles after each warning."""
 PATIENCE_S_MAX: Final = 3600.0
 REMOVED_HINT: Final = (
-    "to come back, or to join another coterie: coterie down, then coterie join TOKEN; old data is kept"
+    "to rejoin or join another coterie, run `coterie down`, then `coterie join TOKEN`; old data is kept"
 )
 
 
 async def be_let_in(
-    key: SigningKey, founding: Founding, settings: Settings, network: NetworkSettings, notify: ServiceNotify
+    key: SigningKey, membership: Founding, settings: Settings, network: NetworkSettings, notify: ServiceNotify
 ) -> Founding | None:
-    """The founding with all that the first member tells, also on disk; None if the daemon is to stop before.
+    """Wait until a member admits this peer, then save and return the completed membership record.
 
-    Raises NotAllowed where the coterie refuses the invitation.
+    Return None if the daemon is stopped first. Raise NotAllowed if the coterie rejects the invitation.
     """
-    search = _MemberSearch(founding, frozenset(map(peer_of, network.bootstrap)))
+    handshake = _MemberSearch(membership, frozenset(map(peer_of, network.bootstrap)))
     async with (
-        _refusing_commands(settings, notify, search.complaint) as stopping,
+        _refusing_commands(settings, notify, handshake.complaint) as stopping,
         open_network(
-            key, network, search.deliver, _nothing, search.hosts.__contains__, members=search.members, peer_store=search
-        ) as opened,
+            key,
+            network,
+            handshake.deliver,
+            _nothing,
+            handshake.hosts.__contains__,
+            members=handshake.members,
+            peer_store=handshake,
+        ) as open_net,
         trio.open_nursery() as nursery,
     ):
-        notify.ready(search.aim)
+        notify.ready(handshake.aim)
         nursery.start_soon(_end_at, stopping, nursery.cancel_scope)
-        nursery.start_soon(search.complain)
-        await search.knock(opened)
+        nursery.start_soon(handshake.complain)
+        await handshake.knock(open_net)
         nursery.cancel_scope.cancel()
     if stopping.is_set():
         return None
-    let_in = search.let_in(key)
-    write_founding(settings.data_dir, let_in)
-    log.info(f"{let_in.coterie_name} has let this machine in", roles=", ".join(let_in.roles))
-    return let_in
+    admitted = handshake.let_in(key)
+    write_founding(settings.data_dir, admitted)
+    log.info(f"admitted to {admitted.coterie_name}", roles=", ".join(admitted.roles))
+    return admitted
 
 
-async def serve_removed(settings: Settings, said: str, notify: ServiceNotify) -> None:
-    """Answers every command with what was said of the removal, until the daemon is stopped."""
-    async with _refusing_commands(settings, notify, lambda: NotAllowed(said, REMOVED_HINT)) as stopping:
-        notify.ready(said)
-        log.warning(said, hint=REMOVED_HINT)
+async def serve_removed(settings: Settings, notice: str, notify: ServiceNotify) -> None:
+    """Reject every command with the removal notice until the daemon is stopped."""
+    async with _refusing_commands(settings, notify, lambda: NotAllowed(notice, REMOVED_HINT)) as stopping:
+        notify.ready(notice)
+        log.warning(notice, hint=REMOVED_HINT)
         await stopping.wait()
 
 
 @asynccontextmanager
 async def _refusing_commands(
-    settings: Settings, notify: ServiceNotify, why: Callable[[], UserError]
+    settings: Settings, notify: ServiceNotify, build_error: Callable[[], UserError]
 ) -> AsyncGenerator[trio.Event]:
-    """Answers commands with an error meanwhile; the event is set when somebody stops the daemon."""
+    """Reject all commands with an error. The yielded event is set when the daemon is asked to stop."""
     stopping = trio.Event()
     with (
         control_socket(settings.socket, settings.socket_group) as listener,
         trio.open_signal_receiver(*ending_signals()) as signals,
     ):
         async with trio.open_nursery() as nursery:
-            answer = partial(serve_without_daemon, data_dir=settings.data_dir)
-            nursery.start_soon(answer, listener, why, stopping.set, bool(settings.socket_group))
+            serve = partial(serve_without_daemon, data_dir=settings.data_dir)
+            nursery.start_soon(serve, listener, build_error, stopping.set, bool(settings.socket_group))
             nursery.start_soon(notify.watchdog, lambda: True)
             nursery.start_soon(stop_at_first, signals, stopping)
             yield stopping
@@ -97,35 +103,35 @@ async def _refusing_commands(
 
 
 class _MemberSearch(NoPeerStore):
-    """Looks for members and keeps their answers. It is also the peer store, with the invitation's contacts.
+    """Finds members and requests admission from them. It also acts as a peer store for the invitation's contacts.
 
-    `named` are members too, by the user's word.
+    `bootstrap_peers` are assumed to be members, because the user configured them.
     """
 
-    def __init__(self, founding: Founding, named: frozenset[PeerId]) -> None:
-        self.aim = f"looking for the first member of {founding.coterie_name or 'the coterie'}"
-        self.hosts = {*founding.contacts, *named}
-        self._founding = founding
-        self._newcomer = Newcomer(founding.coterie, founding.events[0])
+    def __init__(self, membership: Founding, bootstrap_peers: frozenset[PeerId]) -> None:
+        self.aim = f"looking for a member of {membership.coterie_name or 'the coterie'}"
+        self.hosts = {*membership.contacts, *bootstrap_peers}
+        self._founding = membership
+        self._newcomer = Newcomer(membership.coterie, membership.events[0])
         self._answered = False
         self._post, self._inbox = trio.open_memory_channel[Stimulus](INBOX_MAX)
 
     async def deliver(self, stimulus: Stimulus) -> None:
-        """Takes in what the network reports."""
+        """Queue a stimulus from the network."""
         await self._post.send(stimulus)
 
     def members(self) -> set[PeerId]:
-        """The members that are looked for, as far as they are known."""
+        """Return the members known so far, including this peer."""
         return self.hosts | {self._founding.peer}
 
     def known_peers(self) -> tuple[KnownPeer, ...]:  # type: ignore[override]
-        """The members that the invitation names."""
+        """Return the members listed in the invitation."""
         return known_by_invitation(self._founding)
 
     async def knock(self, network: Libp2pNetwork) -> None:
-        """Shows the entry to each member that is met, until one lets us in or refuses."""
-        newcomer = self._newcomer
-        while not newcomer.refusal and not newcomer.lineage():
+        """Send the join event to each member that connects, until one admits or rejects this peer."""
+        joining_peer = self._newcomer
+        while not joining_peer.refusal and not joining_peer.lineage():
             match await self._inbox.receive():
                 case PeerConnected(peer) if peer in self.hosts:
                     self._show(peer, network)
@@ -149,51 +155,51 @@ class _MemberSearch(NoPeerStore):
             network.drop(peer, str(error))
 
     def let_in(self, key: SigningKey) -> Founding:
-        """The result of `knock`. Raises NotAllowed."""
-        if refusal := self._newcomer.refusal:
+        """Return the completed membership record after `request_admission`. Raise NotAllowed if it was rejected."""
+        if rejection := self._newcomer.refusal:
             raise NotAllowed(
-                f"{self._founding.coterie_name or 'the coterie'} does not let this machine in: {refusal}",
-                "an admin makes one with `coterie invite`; give it to `coterie join` here",
+                f"{self._founding.coterie_name or 'the coterie'} did not admit this machine: {rejection}",
+                "ask an admin for a new token (`coterie invite`), then run `coterie join TOKEN` here",
             )
-        known = self._founding
-        return founding_of(self._newcomer.lineage(), key, known.name, known.labels, known.slots, known.contacts)
+        pending = self._founding
+        return founding_of(self._newcomer.lineage(), key, pending.name, pending.labels, pending.slots, pending.contacts)
 
     def complaint(self) -> UserError:
-        """The reason why this machine is no member yet, and what to do."""
+        """Return an error that explains why this machine is not a member yet."""
         if self._answered:
             return TryLater(
-                f"still {self.aim}: a member answered, and has not let this machine in",
-                "if that lasts, the invitation may be used up: ask for another (coterie invite)",
+                f"still {self.aim}: a member responded but has not admitted this machine",
+                "if this persists, the invitation may be used up; ask for a new one (coterie invite)",
             )
-        at = ", ".join(address for addresses in self._founding.contacts.values() for address in addresses)
+        address_list = ", ".join(address for addresses in self._founding.contacts.values() for address in addresses)
         return TryLater(
-            f"still {self.aim}: nobody answers at {at or 'any address'}",
-            "run `coterie up` on the machine that invited this one, or name any member's address in `bootstrap`",
+            f"still {self.aim}: no response from {address_list or 'any address'}",
+            "run `coterie up` on the machine that issued the invitation, or add a member's address to `bootstrap`",
         )
 
     async def complain(self) -> None:
-        """Tells the log, less and less often."""
-        log.info(self.aim, at=[each for addresses in self._founding.contacts.values() for each in addresses])
-        patience_s = PATIENCE_S
+        """Log a warning periodically, with exponential backoff."""
+        log.info(self.aim, at=[address for addresses in self._founding.contacts.values() for address in addresses])
+        delay_s = PATIENCE_S
         while True:
-            await trio.sleep(patience_s)
-            complaint = self.complaint()
-            log.warning(complaint.message, hint=complaint.hint)
-            patience_s = increase_backoff(patience_s, PATIENCE_S, PATIENCE_S_MAX)
+            await trio.sleep(delay_s)
+            error = self.complaint()
+            log.warning(error.message, hint=error.hint)
+            delay_s = increase_backoff(delay_s, PATIENCE_S, PATIENCE_S_MAX)
 
 
-def known_by_invitation(founding: Founding) -> tuple[KnownPeer, ...]:
-    """The members that the invitation names, and where they were."""
+def known_by_invitation(membership: Founding) -> tuple[KnownPeer, ...]:
+    """Return the members listed in the invitation, with their addresses."""
     return tuple(
         KnownPeer(peer, addresses=tuple(KnownAddress(address, "given") for address in addresses))
-        for peer, addresses in founding.contacts.items()
+        for peer, addresses in membership.contacts.items()
     )
 
 
 @asynccontextmanager
 async def _nothing(_peer: PeerId, _request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-    """Answers requests for blobs and logs."""
-    raise BadMessage("nothing is here yet")
+    """Reject requests for blobs and logs."""
+    raise BadMessage("this peer has no data yet")
     yield
 
 
@@ -202,9 +208,9 @@ async def _end_at(event: trio.Event, scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
-def note_inviters(founding: Founding, store: SqliteStore) -> None:
-    """Puts the members that the invitation names into the peer book, at the first start."""
-    known = {each.peer for each in store.known_peers()}
-    new = [each for each in known_by_invitation(founding) if each.peer not in known]
-    if new:
-        store.keep_peers(new)
+def note_inviters(membership: Founding, store: SqliteStore) -> None:
+    """Add the invitation's contacts to the address book, unless they are already in it."""
+    stored_ids = {contact.peer for contact in store.known_peers()}
+    new_contacts = [contact for contact in known_by_invitation(membership) if contact.peer not in stored_ids]
+    if new_contacts:
+        store.keep_peers(new_contacts)

@@ -1,8 +1,8 @@
-"""The daemon's own log on standard error: coloured on a terminal, key=value lines elsewhere, JSON when asked for.
+"""The daemon's log on standard error: colored on a terminal, key=value lines otherwise, or JSON if configured.
 
-Everything passes through here, our own events (`structlog.get_logger("coterie.peer.peer")`) and the libraries' records
-alike, so that one format, one level and one rule for secrets hold. Call `configure_log` after libp2p is imported:
-that import takes the handlers of the `libp2p` logger away and raises the level of others.
+Coterie's structlog events and library records share one handler, so the same format, level and secret redaction apply
+to both. Call `configure_log` after importing libp2p: that import removes the handlers of the `libp2p` logger and raises
+the level of other loggers.
 """
 
 import logging  # noqa: TID251 - routes structlog and library records to one handler
@@ -34,7 +34,7 @@ _PRIORITIES: Final = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNIN
 def configure_log(
     level: Level, format_: Format, stream: TextIO | None = None, environ: Mapping[str, str] = os.environ
 ) -> None:
-    """Sends all logging of this process to `stream` (standard error) from `level` on; may be called again."""
+    """Send this process's log records at `level` and above to `stream` (default: stderr). Safe to call again."""
     out = sys.stderr if stream is None else stream
     journal = _is_journal(out, environ)
     shared = _shared(journal)
@@ -60,7 +60,7 @@ def configure_log(
 
 
 def _shared(journal: bool) -> list[Processor]:
-    """The steps that every record goes through, ours and the libraries'. The journal keeps its own time."""
+    """Return the processors that apply to all records. The journal adds its own timestamps."""
     processors: list[Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_log_level,
@@ -74,7 +74,7 @@ def _shared(journal: bool) -> list[Processor]:
 
 
 def _final(format_: Format, out: TextIO) -> list[Processor]:
-    """The steps that turn a record into a line."""
+    """Return the processors that render a record as a line."""
     renderer: Processor
     if format_ == "json":
         renderer = structlog.processors.JSONRenderer(ensure_ascii=False)
@@ -88,36 +88,36 @@ def _final(format_: Format, out: TextIO) -> list[Processor]:
 
 
 class _JournalFormatter(logging.Formatter):
-    """Puts the priority before each line, as sd-daemon(3) says, so that `journalctl -p warning` works."""
+    """Prefixes each record with its sd-daemon(3) priority, so that `journalctl -p warning` works."""
 
     def __init__(self, inner: logging.Formatter) -> None:
         super().__init__()
         self._inner = inner
 
     def format(self, record: logging.LogRecord) -> str:
-        priority = next((number for least, number in _PRIORITIES if record.levelno >= least), 7)
+        priority = next((number for min_level, number in _PRIORITIES if record.levelno >= min_level), 7)
         return f"<{priority}>{self._inner.format(record)}"
 
 
 def _is_named(record: logging.LogRecord) -> bool:
-    """py-libp2p writes part of its noise to the root logger; nobody else here does."""
+    """Filter out root logger records. Only py-libp2p logs there, and its messages are noise."""
     return record.name != "root"
 
 
 def _is_journal(out: TextIO, environ: Mapping[str, str]) -> bool:
-    """Does `out` lead to the journal? systemd.exec(5): JOURNAL_STREAM holds device and inode of that very stream."""
-    wanted = environ.get("JOURNAL_STREAM")
-    if not wanted:
+    """Return whether `out` is the journal. JOURNAL_STREAM holds that stream's device and inode (systemd.exec(5))."""
+    journal_stream = environ.get("JOURNAL_STREAM")
+    if not journal_stream:
         return False
     try:
-        found = os.fstat(out.fileno())
+        file_stat = os.fstat(out.fileno())
     except (OSError, ValueError):
         return False
-    return wanted == f"{found.st_dev}:{found.st_ino}"
+    return journal_stream == f"{file_stat.st_dev}:{file_stat.st_ino}"
 
 
 def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    """Hides values under secret names and invitations anywhere, and keeps control characters off the terminal."""
+    """Redact values with secret key names and invitation tokens in any string, and escape control characters."""
     for key, value in event.items():
         if (key in SECRET_KEYS or key.rsplit("_", 1)[-1] in SECRET_KEYS) and value is not None:
             event[key] = HIDDEN
@@ -127,12 +127,12 @@ def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> Even
 
 
 def _harmless(text: str, chars_max: int) -> str:
-    cut = truncate(_TOKEN.sub(HIDDEN, text), chars_max)
-    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", cut)
+    truncated = truncate(_TOKEN.sub(HIDDEN, text), chars_max)
+    return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", truncated)
 
 
 def _quiet_libraries(level: Level) -> None:
-    """py-libp2p says ERROR for what is normal (a refused dial, a stream's end): shown only to who debugs."""
+    """Silence noisy libraries except at debug level. py-libp2p logs routine events, like failed dials, as errors."""
     for name, logger in list(logging.root.manager.loggerDict.items()):
         if name.split(".")[0] in NOISY and isinstance(logger, logging.Logger):
             logger.setLevel(logging.NOTSET)
@@ -140,4 +140,4 @@ def _quiet_libraries(level: Level) -> None:
             logger.propagate = True
     for name in NOISY:
         logging.getLogger(name).setLevel(logging.DEBUG if level == "debug" else logging.CRITICAL)
-    logging.getLogger("httpx").setLevel(logging.INFO if level == "debug" else logging.WARNING)  # each request
+    logging.getLogger("httpx").setLevel(logging.INFO if level == "debug" else logging.WARNING)  # logs every request

@@ -1,7 +1,7 @@
-"""Lets dnspython make a resolver on every machine: without a name server, and whatever the host is called.
+"""Patches dnspython so that it can create a resolver without a name server and with any host name.
 
-py-libp2p makes one as it is imported, and one for each host, so this comes first. A question that such a resolver is
-asked fails like any that nobody answers. Each dial makes a new one, which knows the name servers of that moment.
+py-libp2p creates a resolver on import and one per host, so the patch must be applied first. Queries to a resolver
+without name servers fail like unanswered ones. Each dial creates a new resolver with the current name servers.
 """
 
 import socket
@@ -14,7 +14,7 @@ import dns.resolver
 
 
 def do_without_name_servers() -> None:
-    """Lets resolvers be made where /etc/resolv.conf names no server, cannot be read or is damaged."""
+    """Allow creating resolvers when /etc/resolv.conf is unreadable, invalid or lists no server."""
     resolver = cast("Any", dns.resolver.BaseResolver)
     read_file = resolver.read_resolv_conf
 
@@ -23,6 +23,6 @@ def do_without_name_servers() -> None:
             read_file(self, file)
 
     resolver.read_resolv_conf = read_resolv_conf
-    # It takes its domain from the host's name, which on Linux may have 64 characters; a label of DNS has 63 at most.
-    named = SimpleNamespace(**{**vars(socket), "gethostname": lambda: "localhost"})
-    cast("Any", dns.resolver).socket = named
+    # dnspython derives its domain from the host name. Linux allows 64 characters, but a DNS label only 63.
+    socket_module = SimpleNamespace(**{**vars(socket), "gethostname": lambda: "localhost"})
+    cast("Any", dns.resolver).socket = socket_module

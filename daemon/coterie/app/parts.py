@@ -1,4 +1,4 @@
-"""The parts of a daemon that stand before its network does: the replica, the peer around it, and the engine."""
+"""The components that are built before the network starts: the replica, the peer and the engine."""
 
 import gc
 import random
@@ -33,14 +33,14 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.replica.replica import Replica
 
-KILLED: Final = "if you did not kill it, the kernel's log says who did: journalctl -k; a job may have taken all memory"
+KILLED: Final = "if you did not kill it, check the kernel log (journalctl -k); a job may have exhausted memory"
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
 class Parts:
-    """The adapters of one daemon, before the network stands."""
+    """The daemon's components that do not depend on the network."""
 
     store: SqliteStore
     blobs: KeptBlobs
@@ -58,31 +58,33 @@ class Parts:
 def assemble(
     settings: Settings,
     key: SigningKey,
-    founding: Founding,
+    membership: Founding,
     store: SqliteStore,
     blobs: KeptBlobs,
     runner: LocalRunner,
-    more_labels: tuple[str, ...],
+    detected_labels: tuple[str, ...],
     isolation: IsolationView,
 ) -> Parts:
-    """Builds them, and reads what the store knows. `more_labels` are those that this machine has by what is on it."""
-    known = [event for event in founding.events if store.header(event.cid) is None]
-    store.append(known)
-    note_inviters(founding, store)
+    """Build the components and load the stored state. `detected_labels` come from the software on this machine."""
+    missing_events = [event for event in membership.events if store.header(event.cid) is None]
+    store.append(missing_events)
+    note_inviters(membership, store)
     submitters = NamedSubmitters(settings.policy.policy(), store, settings.name)
-    days = remembered_days(settings, store, len(founding.events))
-    settings_of_replica = replace(
-        replica_settings(settings, (*founding.labels, *more_labels), submitters.policy), keeps_all=days is None
+    days = remembered_days(settings, store, len(membership.events))
+    replica_config = replace(
+        replica_settings(settings, (*membership.labels, *detected_labels), submitters.policy), keeps_all=days is None
     )
-    chance = random.Random(secrets.randbits(64))
-    replica = Replica(key, founding.coterie, store, settings_of_replica, chance, store.aside)
+    rng = random.Random(secrets.randbits(64))
+    replica = Replica(key, membership.coterie, store, replica_config, rng, store.aside)
     unfinished = UnfinishedTasks(settings.data_dir / "unfinished")
-    if killed_during := unfinished.left():
-        log.warning("an earlier daemon was killed while it ran jobs", jobs=len(killed_during), remedy=KILLED)
+    if interrupted_tasks := unfinished.left():
+        log.warning("the previous daemon was killed while running jobs", jobs=len(interrupted_tasks), remedy=KILLED)
     snapshot = SnapshotFile(settings.data_dir, key, store)
-    snapshot.load(replica, killed_during)
-    gc.freeze()  # history is no garbage, and to look through it again and again takes half a second each time
-    replica.persistence.restore_peer_records(each.record for each in store.known_peers() if each.record)
+    snapshot.load(replica, interrupted_tasks)
+    gc.freeze()  # the history is never garbage, and scanning it costs half a second per collection
+    replica.persistence.restore_peer_records(
+        known_peer.record for known_peer in store.known_peers() if known_peer.record
+    )
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
     launcher, peer_settings = WorkflowLauncher(blobs, key), PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
     checks = SignatureChecks()

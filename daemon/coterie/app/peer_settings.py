@@ -1,4 +1,4 @@
-"""Turns the settings into those of the parts of a daemon; `runner_settings.py` does it for the runner."""
+"""Derives the settings of the daemon's components from the user's settings. See also `runner_settings.py`."""
 
 import os
 from typing import Final
@@ -30,22 +30,22 @@ DAY_S: Final = 86_400.0
 log = structlog.get_logger(__name__)
 
 
-def as_joined(settings: Settings, founding: Founding) -> Settings:
-    """The settings, with the name and the slots that `join` was given where nothing else says them."""
-    said = settings.model_fields_set
+def as_joined(settings: Settings, membership: Founding) -> Settings:
+    """Return the settings with the name and slots that were passed to `join`, unless they are set explicitly."""
+    explicit_fields = settings.model_fields_set
     update: dict[str, object] = {}
-    if founding.name and "name" not in said:
-        update["name"] = founding.name
-    if founding.slots is not None and "slots" not in said:
-        update["slots"] = min(founding.slots, SLOTS_MAX)
+    if membership.name and "name" not in explicit_fields:
+        update["name"] = membership.name
+    if membership.slots is not None and "slots" not in explicit_fields:
+        update["slots"] = min(membership.slots, SLOTS_MAX)
     return settings.model_copy(update=update)
 
 
-def replica_settings(settings: Settings, more_labels: tuple[str, ...], policy: Policy) -> ReplicaSettings:
-    """The settings of the replica. Raises UserError for labels that no announcement can hold."""
-    labels = (*settings.offered_labels(), *more_labels)
+def replica_settings(settings: Settings, extra_labels: tuple[str, ...], policy: Policy) -> ReplicaSettings:
+    """Build the replica's settings. Raise UserError if the labels do not fit in an announcement."""
+    labels = (*settings.offered_labels(), *extra_labels)
     if len("".join(labels).encode()) > LABELS_BYTES_MAX:
-        raise UserError(f"the labels take more than {LABELS_BYTES_MAX} bytes together", "offer fewer or shorter labels")
+        raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
     return ReplicaSettings(
         name=settings.name,
         scheduler=SchedulerSettings(
@@ -65,21 +65,21 @@ def replica_settings(settings: Settings, more_labels: tuple[str, ...], policy: P
     )
 
 
-def network_settings(settings: Settings, founding: Founding, store: SqliteStore | None) -> NetworkSettings:
-    """The settings of the network. A port that is left to the system stays that of last time: others remember it."""
+def network_settings(settings: Settings, membership: Founding, store: SqliteStore | None) -> NetworkSettings:
+    """Build the network settings. An ephemeral port is reused across restarts, because other peers have stored it."""
     listen = settings.listen
     port = store.noted(PORT_NOTE) if store else None
     if port is not None and _is_ephemeral(settings):
-        again = f"{listen[0].removesuffix(EPHEMERAL)}/tcp/{port}"
+        previous_address = f"{listen[0].removesuffix(EPHEMERAL)}/tcp/{port}"
         try:
-            require_free(listenable((again,))[0])
-            listen = (again,)
+            require_free(listenable((previous_address,))[0])
+            listen = (previous_address,)
         except UserError as error:
-            log.warning("another port than last time", reason=error.message)
+            log.warning("previous port is unavailable; using a new one", reason=error.message)
     key_file = settings.network_key_file()
-    alias = alias_of(founding.coterie, founding.group_secret) if founding.group_secret else founding.coterie
+    alias = alias_of(membership.coterie, membership.group_secret) if membership.group_secret else membership.coterie
     return NetworkSettings(
-        coterie=founding.coterie,
+        coterie=membership.coterie,
         aliases=Aliases((alias,), (alias,)),
         listen=listen,
         deny=settings.deny,
@@ -99,7 +99,7 @@ def network_settings(settings: Settings, founding: Founding, store: SqliteStore 
 
 
 def remember_port(settings: Settings, network: Libp2pNetwork, store: SqliteStore) -> None:
-    """Notes the port that the system chose, for the next start."""
+    """Save the ephemeral port for the next start."""
     if _is_ephemeral(settings):
         store.note(PORT_NOTE, str(network.ports()[0]))
 
@@ -109,7 +109,7 @@ def _is_ephemeral(settings: Settings) -> bool:
 
 
 def engine_settings(settings: Settings) -> ExecutionsSettings:
-    """The settings of the engine in the daemon."""
+    """Build the settings of the daemon's workflow engine."""
     return ExecutionsSettings(
         data_dir=settings.data_dir,
         steps=settings.engine_steps,
@@ -124,17 +124,16 @@ def engine_settings(settings: Settings) -> ExecutionsSettings:
     )
 
 
-def remembered_days(settings: Settings, store: SqliteStore, founding_events: int) -> float | None:
-    """The days for which this machine wants to know of ended runs; None: for good.
+def remembered_days(settings: Settings, store: SqliteStore, initial_event_count: int) -> float | None:
+    """Return the number of days for which this machine retains finished runs, or None to retain them forever.
 
-    Those that an upgrade finds stay until the owner decides.
-    `founding_events` are in the store from the beginning. If there are more when this is asked first, an earlier
-    version wrote them.
+    Runs that predate an upgrade are retained until `keep` is set explicitly. A new store holds `initial_event_count`
+    events, so any more on the first call were written by an earlier version.
     """
-    found = store.noted(FOUND_RUNS_NOTE)
+    retention = store.noted(FOUND_RUNS_NOTE)
     if "keep" in settings.model_fields_set:
-        found = GO
-    elif found is None:
-        found = STAY if store.count() > founding_events else GO
-    store.note(FOUND_RUNS_NOTE, found)
-    return None if found == STAY else settings.keep.days
+        retention = GO
+    elif retention is None:
+        retention = STAY if store.count() > initial_event_count else GO
+    store.note(FOUND_RUNS_NOTE, retention)
+    return None if retention == STAY else settings.keep.days

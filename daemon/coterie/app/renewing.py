@@ -1,6 +1,6 @@
-"""Gives a machine a key of its own, where another one has the same: a cloned disk, or a restored backup.
+"""Replaces this machine's key when another machine has the same one, after cloning a disk or restoring a backup.
 
-The machine becomes a new member. An admin's word for that is needed, and an admin's own old key can give it.
+The machine joins as a new member. That needs an invitation from an admin, which an admin's old key can issue itself.
 """
 
 import secrets
@@ -32,46 +32,54 @@ VALID_MS: Final = 86_400_000
 
 
 def renew(data_dir: Path, text: str, name: str | None, labels: tuple[str, ...], slots: int) -> Founding:
-    """Makes a new key, which joins by the invitation `text`, or with "" by the old key's word. Raises UserError."""
+    """Rejoin with a new key, using the invitation `text` or, if it is empty, one issued by the old key.
+
+    Raise UserError on failure.
+    """
     require_founding(data_dir)
     key = load_identity(data_dir / IDENTITY_FILE)
-    old = read_founding(data_dir, key)
-    if not text and (said := removal_of(data_dir)):
-        raise UserError(said, "its old key lets nobody in any more; get another token, then: coterie join TOKEN")
-    if not text and "admin" not in old.roles:
+    old_membership = read_founding(data_dir, key)
+    if not text and (notice := removal_of(data_dir)):
         raise UserError(
-            "this machine did not join as an admin, so its old key cannot let the new one in",
-            "on an admin's machine: coterie invite; then here: coterie peer renew TOKEN",
+            notice, "its old key can no longer issue invitations; get a new token, then run: coterie join TOKEN"
+        )
+    if not text and "admin" not in old_membership.roles:
+        raise UserError(
+            "this machine did not join as an admin, so its old key cannot invite the new one",
+            "run `coterie invite` on an admin's machine, then `coterie peer renew TOKEN` here",
         )
     with instance_lock(data_dir):
-        token = text or _own_invitation(key, old, data_dir)
-    if read_token(token).certificate.coterie != old.coterie:
-        raise UserError("this invitation is to another coterie", f"on a machine of {old.coterie_name}: coterie invite")
+        token = text or _own_invitation(key, old_membership, data_dir)
+    if read_token(token).certificate.coterie != old_membership.coterie:
+        raise UserError(
+            "the invitation is for another coterie",
+            f"run `coterie invite` on a member of {old_membership.coterie_name}",
+        )
     set_aside(data_dir)
     return join(data_dir, token, name, labels, slots)
 
 
-def _own_invitation(key: SigningKey, old: Founding, data_dir: Path) -> str:
-    """An invitation by the old key, with its roles, and all members whose addresses are known."""
-    entry = next(event for event in old.events if event.header.author == key.peer_id)
+def _own_invitation(key: SigningKey, old_membership: Founding, data_dir: Path) -> str:
+    """Issue an invitation with the old key. It grants the same roles and lists members with known addresses."""
+    entry = next(event for event in old_membership.events if event.header.author == key.peer_id)
     secret = secrets.token_bytes(SECRET_BYTES)
     certificate = issue_certificate(
         key,
-        coterie=old.coterie,
+        coterie=old_membership.coterie,
         invite=invite_key(secret).peer_id,
-        roles=tuple(role for role in ROLE_BITS if role in old.roles),
+        roles=tuple(role for role in ROLE_BITS if role in old_membership.roles),
         labels=(),
         expires_ms=(unix_ms() + VALID_MS) // 1000 * 1000,
         uses=1,
     )
-    place = IssuerEntry(entry.cid, entry.header.lamport)
+    issuer_entry = IssuerEntry(entry.cid, entry.header.lamport)
     contacts = _contacts(data_dir, key.peer_id)
-    return invitation_to_text(Invitation(certificate, secret, place, old.coterie_name, contacts))
+    return invitation_to_text(Invitation(certificate, secret, issuer_entry, old_membership.coterie_name, contacts))
 
 
-def _contacts(data_dir: Path, own: PeerId) -> tuple[MemberContact, ...]:
+def _contacts(data_dir: Path, own_id: PeerId) -> tuple[MemberContact, ...]:
     if not (data_dir / STORE_FILE).exists():
         return ()
     with closing(SqliteStore(data_dir / STORE_FILE)) as store:
-        known = [each for each in store.known_peers() if each.addresses and each.peer != own]
-    return tuple(MemberContact(each.peer, each.addresses[0].address) for each in known[:CONTACTS_MAX])
+        peers = [known_peer for known_peer in store.known_peers() if known_peer.addresses and known_peer.peer != own_id]
+    return tuple(MemberContact(known_peer.peer, known_peer.addresses[0].address) for known_peer in peers[:CONTACTS_MAX])

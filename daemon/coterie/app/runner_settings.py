@@ -1,4 +1,4 @@
-"""Turns the settings into those of the runner: for the daemon, and for runs without one."""
+"""Derives the runner's settings from the user's settings, for the daemon and for local runs."""
 
 import os
 import tempfile
@@ -24,11 +24,10 @@ from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError
 
 INTERRUPT_SHARE: Final = 0.75
-"""The share of `grace_s` after SIGINT; the rest comes after SIGTERM. GitHub's runner: 7.5 s and 2.5 s."""
+"""The fraction of `grace_s` to wait after SIGINT; the rest follows SIGTERM. GitHub's runner waits 7.5 s and 2.5 s."""
 
 
 def runner_settings(settings: Settings) -> RunnerSettings:
-    """The runner's settings."""
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
     return RunnerSettings(
         name=settings.name,
@@ -60,34 +59,34 @@ def runner_settings(settings: Settings) -> RunnerSettings:
 
 
 def isolation_here(settings: Settings) -> Isolation:
-    """Tries what the settings ask for, as a daemon of this user would. Raises IsolationFailed."""
+    """Probe the configured isolation as this user's daemon would. Raise IsolationFailed if it is unavailable."""
 
-    async def find(folder: Path) -> Isolation:
-        jobs = runner_settings(settings)
-        confinement = confinement_for(jobs.isolation, folder, jobs.env.get("PATH", ""))
-        supervisors = Supervisors(tracking_prefix(folder))
+    async def find(directory: Path) -> Isolation:
+        job_settings = runner_settings(settings)
+        confinement = confinement_for(job_settings.isolation, directory, job_settings.env.get("PATH", ""))
+        supervisors = Supervisors(tracking_prefix(directory))
         async with supervisors.held():
-            return await find_isolation(jobs.isolation, confinement, supervisors, folder)
+            return await find_isolation(job_settings.isolation, confinement, supervisors, directory)
 
-    with tempfile.TemporaryDirectory(prefix="coterie-") as folder:
-        return trio.run(find, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+        return trio.run(find, Path(directory))
 
 
 def isolation_view(isolation: Isolation, slots: int) -> IsolationView:
-    """The level of isolation for the control socket. A machine that takes no jobs anyway has no problem with it."""
+    """Describe the isolation for the control API. No problem is reported for a machine without slots."""
     level = isolation.level if isolation.takes_jobs else "none"
-    meaning = isolation.meaning if isolation.takes_jobs else "no job runs here"
+    meaning = isolation.meaning if isolation.takes_jobs else "this machine runs no jobs"
     problem = isolation.problem if slots else ""
     return IsolationView(level, meaning, dict(isolation.refused.items()), problem, isolation.remedy)
 
 
 def toolchains_here() -> list[str]:
-    """The toolchains below this user's home, each with its folder."""
-    return [f"{each.name} ({place})" for each, place in found_toolchains(user_homes())]
+    """List the toolchains in this user's home directory, with their paths."""
+    return [f"{toolchain.name} ({path})" for toolchain, path in found_toolchains(user_homes())]
 
 
 def containers_here(settings: Settings) -> str:
-    """The container engine that a daemon of this user would use. Raises UserError where there is none."""
+    """Return the container engine that this user's daemon would use. Raise UserError if there is none."""
     try:
         return str(find_engine(settings.container_engine))
     except NoEngine as error:
@@ -95,5 +94,5 @@ def containers_here(settings: Settings) -> str:
 
 
 def runner_programs_here(settings: Settings) -> tuple[str, ...]:
-    """The servers for which this machine has a runner program: github, gitea, forgejo."""
+    """Return the forges for which a runner program is installed: github, gitea, forgejo."""
     return kinds_in(settings.github.runner_dir)

@@ -1,4 +1,4 @@
-"""Tells systemd how the service is, as sd_notify(3) says: datagrams to the socket that NOTIFY_SOCKET names."""
+"""Reports the service's state to systemd with sd_notify(3) datagrams, sent to the socket in NOTIFY_SOCKET."""
 
 import os
 import socket
@@ -12,13 +12,13 @@ log = structlog.get_logger(__name__)
 
 STATUS_CHARS_MAX: Final = 200
 PINGS_PER_PERIOD: Final = 2
-"""systemd advises to ping at half of the time that it allows."""
+"""systemd recommends pinging at half the watchdog interval."""
 
 
 class ServiceNotify:
-    """The way to the service manager; without one, every call does nothing.
+    """Sends notifications to the service manager. Without one, every method is a no-op.
 
-    Nothing here waits or raises: a service manager that is gone must not take the daemon with it.
+    Sending never blocks or raises, so a failed service manager cannot take the daemon down.
     """
 
     def __init__(self, address: str | None, watchdog_s: float | None = None) -> None:
@@ -31,7 +31,7 @@ class ServiceNotify:
 
     @classmethod
     def from_environment(cls, environ: MutableMapping[str, str] = os.environ) -> "ServiceNotify":
-        """The one that systemd set up for this process; takes the variables away, so that no step inherits them."""
+        """Create a notifier from systemd's variables, and remove them so that steps do not inherit them."""
         address = environ.pop("NOTIFY_SOCKET", None)
         microseconds = environ.pop("WATCHDOG_USEC", "")
         watched = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
@@ -39,21 +39,21 @@ class ServiceNotify:
         return cls(address, int(microseconds) / 1e6 if usable else None)
 
     def ready(self, status: str) -> None:
-        """The control socket answers and the network listens."""
+        """Report that the control socket and the network are listening."""
         self._send(f"READY=1\nSTATUS={_line(status)}")
 
     def status(self, status: str) -> None:
-        """Sends a line for `systemctl status`."""
+        """Set the status line shown by `systemctl status`."""
         self._send(f"STATUS={_line(status)}")
 
     def stopping(self, status: str) -> None:
-        """The clean exit has begun."""
+        """Report that a graceful shutdown has started."""
         self._send(f"STOPPING=1\nSTATUS={_line(status)}")
 
     async def watchdog(self, is_healthy: Callable[[], bool]) -> None:
-        """Pings while `is_healthy()`, for ever; returns at once when nobody watches.
+        """Ping the watchdog whenever `is_healthy()` is true, until cancelled. Return immediately if it is disabled.
 
-        A blocked loop pings as little as an unhealthy peer, and systemd ends and restarts both.
+        A blocked event loop also stops the pings, so systemd restarts the daemon in either case.
         """
         if self.watchdog_s is None:
             return
@@ -61,11 +61,10 @@ class ServiceNotify:
             if is_healthy():
                 self._send("WATCHDOG=1")
             else:
-                log.error("the peer is not healthy: the watchdog gets no sign of life", allowed_s=self.watchdog_s)
+                log.error("peer is unhealthy; skipping the watchdog ping", allowed_s=self.watchdog_s)
             await trio.sleep(self.watchdog_s / PINGS_PER_PERIOD)
 
     def close(self) -> None:
-        """Ends the use of the socket."""
         if self._socket is not None:
             self._socket.close()
             self._socket = None
@@ -76,7 +75,7 @@ class ServiceNotify:
         try:
             self._socket.sendto(message.encode(), self._address)
         except OSError as error:
-            log.warning("systemd cannot be told", message=message.split("\n")[0], reason=str(error))
+            log.warning("cannot notify systemd", message=message.split("\n")[0], reason=str(error))
 
 
 def _line(text: str) -> str:

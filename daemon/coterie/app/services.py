@@ -1,4 +1,4 @@
-"""The parts of a daemon that need its network: what serves users, and what does duties for all members."""
+"""The components that need the network: the services behind the control API, and the singleton tasks."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -53,7 +53,7 @@ Work = Callable[[], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class RunningServices:
-    """The services behind the control socket, and the `work` of all parts, which ends when it is cancelled."""
+    """The services behind the control socket, and the background tasks, which run until cancelled."""
 
     daemon: Service
     services: Services
@@ -61,70 +61,74 @@ class RunningServices:
 
 
 def assemble_services(
-    settings: Settings, key: SigningKey, parts: Parts, network: Libp2pNetwork, stopping: trio.Event
+    settings: Settings, key: SigningKey, components: Parts, network: Libp2pNetwork, stopping: trio.Event
 ) -> RunningServices:
-    """Builds them. Raises UserError where a file that the settings name cannot be used."""
-    peer = parts.peer
-    copies = Copies(parts.blobs, network, lambda: tuple(peer.replica.members), peer.believes_in, parts.quotas)
-    inventory = _inventory(settings, parts)
-    tidying = _tidying(settings, parts, inventory)
-    page = Dashboard(settings.dashboard.address, settings.dashboard.enabled, settings.dashboard.hosts)
-    daemon = _daemon(settings, key, parts, network, copies, stopping, lambda: inventory.found_bytes, page)
-    duties = SharedDuties(peer, parts.blobs)
-    reporting = CommitReporting(_reporting_settings(settings), peer, daemon, duties)
-    lent = [keys.lent() for keys in settings.github.runners]
-    queues = RunnerQueues(lent, peer, daemon.submitter, duties, settings.name)
-    registered = RegisteredWorkflows(peer, parts.blobs, copies, key, daemon.submitter)
-    watching = _watching(settings, parts, registered)
-    discovery = _discovery(settings, parts, registered, duties, reporting, queues)
+    """Build the services. Raise UserError if a file named in the settings is unusable."""
+    peer = components.peer
+    blob_fetcher = Copies(
+        components.blobs, network, lambda: tuple(peer.replica.members), peer.believes_in, components.quotas
+    )
+    inventory = _inventory(settings, components)
+    collector = _tidying(settings, components, inventory)
+    dashboard = Dashboard(settings.dashboard.address, settings.dashboard.enabled, settings.dashboard.hosts)
+    daemon = _daemon(
+        settings, key, components, network, blob_fetcher, stopping, lambda: inventory.found_bytes, dashboard
+    )
+    singleton_tasks = SharedDuties(peer, components.blobs)
+    reporting = CommitReporting(_reporting_settings(settings), peer, daemon, singleton_tasks)
+    runner_configs = [entry.lent() for entry in settings.github.runners]
+    queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
+    registered = RegisteredWorkflows(peer, components.blobs, blob_fetcher, key, daemon.submitter)
+    repositories = _watching(settings, components, registered)
+    discovery = _discovery(settings, components, registered, singleton_tasks, reporting, queues)
     explainer = Explainer(daemon, peer.replica.members.name_of)
     pings = Pings(settings.pings.coterie_target(), settings.pings.schedule_targets(), peer, explainer)
-    targets = [keys.target() for keys in settings.notify]
-    notifications = Notifications(targets, peer, explainer, duties, pings=pings.status)
+    targets = [entry.target() for entry in settings.notify]
+    notifications = Notifications(targets, peer, explainer, singleton_tasks, pings=pings.status)
     coterie_metrics = CoterieMetrics(peer.replica, settings.data_dir, unix_ms)
     for metrics in (ReachMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
         peer.metrics.include(metrics)
-    older_releases = OlderReleases(peer, parts.store)
+    older_releases = OlderReleases(peer, components.store)
     services = Services(
-        executions=parts.executions,
-        triggers=Triggers(registered, watching, discovery),
+        executions=components.executions,
+        triggers=Triggers(registered, repositories, discovery),
         searching=network,
-        blobs=_shared_blobs(settings, parts, network),
+        blobs=_shared_blobs(settings, components, network),
         reporting=network,
         served=ServedJobs.below(settings.data_dir, unix_ms),
-        tasks=Tasks(peer, parts.blobs, copies),
-        disk=Disk(settings.data_dir, inventory, tidying),
+        tasks=Tasks(peer, components.blobs, blob_fetcher),
+        disk=Disk(settings.data_dir, inventory, collector),
         overview=Overview(daemon),
-        membership=Membership(peer, parts.blobs, key, settings.data_dir, daemon.invite, older_releases),
+        membership=Membership(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
         notifying=notifications,
-        page=page,
+        page=dashboard,
     )
     port = _metrics_port(settings, daemon)
-    work: list[Work] = [
-        copies.run,
-        parts.checks.run,
-        tidying.run,
-        partial(peer.run, network, copies),
-        partial(parts.quotas.tell, peer.deliver, peer.replica.members.name_of),
+    background_tasks: list[Work] = [
+        blob_fetcher.run,
+        components.checks.run,
+        collector.run,
+        partial(peer.run, network, blob_fetcher),
+        partial(components.quotas.tell, peer.deliver, peer.replica.members.name_of),
         older_releases.run,
-        SealingAnew(peer, parts.blobs, key).run,
-        watching.run,
+        SealingAnew(peer, components.blobs, key).run,
+        repositories.run,
         discovery.run,
         queues.run,
         notifications.run,
         pings.run,
-        partial(parts.submitters.find, peer),
+        partial(components.submitters.find, peer),
         *([reporting.run] if settings.github.report else ()),
         *([port.run] if port is not None else ()),
     ]
-    return RunningServices(daemon, services, work)
+    return RunningServices(daemon, services, background_tasks)
 
 
-def _watching(settings: Settings, parts: Parts, registered: RegisteredWorkflows) -> WatchedRepositories:
+def _watching(settings: Settings, components: Parts, registered: RegisteredWorkflows) -> WatchedRepositories:
     return WatchedRepositories(
         WatchList(settings.data_dir / "repositories.json"),
         registered,
-        parts.blobs,
+        components.blobs,
         settings.data_dir / "commits",
         settings.repository_interval_s,
     )
@@ -132,13 +136,13 @@ def _watching(settings: Settings, parts: Parts, registered: RegisteredWorkflows)
 
 def _discovery(
     settings: Settings,
-    parts: Parts,
+    components: Parts,
     registered: RegisteredWorkflows,
-    duties: SharedDuties,
+    singleton_tasks: SharedDuties,
     reporting: CommitReporting,
     queues: RunnerQueues,
 ) -> Discovery:
-    wanted = DiscoverySettings(
+    config = DiscoverySettings(
         owners=settings.github.owners,
         allow=settings.policy.allow,
         interval_s=settings.github.interval_s,
@@ -146,47 +150,47 @@ def _discovery(
         data_dir=settings.data_dir,
     )
     return Discovery(
-        wanted,
-        parts.peer,
+        config,
+        components.peer,
         registered,
-        parts.blobs,
-        duties,
+        components.blobs,
+        singleton_tasks,
         Listing().list,
         unreported=reporting.problems,
         runner_queues=queues.views,
     )
 
 
-def _shared_blobs(settings: Settings, parts: Parts, network: Libp2pNetwork) -> SharedBlobs:
+def _shared_blobs(settings: Settings, components: Parts, network: Libp2pNetwork) -> SharedBlobs:
     return SharedBlobs(
-        parts.blobs,
+        components.blobs,
         network,
-        lambda: tuple(parts.peer.replica.members),
+        lambda: tuple(components.peer.replica.members),
         network.exchange,
         lambda: [peer for peer in network.connected() if peer in settings.blob_readers],
     )
 
 
-def _inventory(settings: Settings, parts: Parts) -> Inventory:
+def _inventory(settings: Settings, components: Parts) -> Inventory:
     return Inventory(
-        replica=parts.peer.replica,
-        store=parts.store,
-        blobs=parts.blobs,
-        sources=parts.executions.sources,
-        limits=lambda room: Limits(settings.keep.days, settings.keep.bytes_max(room)),
+        replica=components.peer.replica,
+        store=components.store,
+        blobs=components.blobs,
+        sources=components.executions.sources,
+        limits=lambda capacity: Limits(settings.keep.days, settings.keep.bytes_max(capacity)),
         free_bytes=lambda: disk_usage(settings.data_dir).free,
-        clock_bytes=lambda: parts.peer.replica.log.size_bytes,
+        clock_bytes=lambda: components.peer.replica.log.size_bytes,
         has_decided="keep" in settings.model_fields_set,
     )
 
 
-def _tidying(settings: Settings, parts: Parts, inventory: Inventory) -> Tidying:
+def _tidying(settings: Settings, components: Parts, inventory: Inventory) -> Tidying:
     return Tidying(
         inventory=inventory,
-        changes=parts.peer.changes,
-        blobs=parts.blobs,
-        logs=parts.logs,
-        quotas=parts.quotas,
+        changes=components.peer.changes,
+        blobs=components.blobs,
+        logs=components.logs,
+        quotas=components.quotas,
         cache_bytes_max=settings.cache_bytes_max,
         wall_ms=unix_ms,
         others=(Mirrors(settings.data_dir / "mirrors").forget_unused,),
@@ -194,18 +198,18 @@ def _tidying(settings: Settings, parts: Parts, inventory: Inventory) -> Tidying:
 
 
 def _metrics_port(settings: Settings, service: Service) -> MetricsPort | None:
-    """Raises UserError where the token or the certificate cannot be used."""
-    wanted = settings.metrics
-    if not wanted.address:
+    """Build the metrics endpoint, if configured. Raise UserError if its token or certificate is unusable."""
+    config = settings.metrics
+    if not config.address:
         return None
-    token = read_token(wanted.token_file, settings.data_dir)
-    port = MetricsPort(wanted.address, token, service.metrics, wanted.certificate, wanted.key)
+    token = read_token(config.token_file, settings.data_dir)
+    port = MetricsPort(config.address, token, service.metrics, config.certificate, config.key)
     port.check()
     return port
 
 
 def _reporting_settings(settings: Settings) -> ReportingSettings:
-    """Raises UserError where the key of the GitHub App cannot be used."""
+    """Build the commit status settings. Raise UserError if the GitHub App key is unusable."""
     github = settings.github
     app = read_app_key(github.app_id, github.app_key, unix_ms) if github.report and github.app_key else None
     return ReportingSettings(github.owners, app)
@@ -214,32 +218,34 @@ def _reporting_settings(settings: Settings) -> ReportingSettings:
 def _daemon(
     settings: Settings,
     key: SigningKey,
-    parts: Parts,
+    components: Parts,
     network: Libp2pNetwork,
-    copies: Copies,
+    blob_fetcher: Copies,
     stopping: trio.Event,
-    found_bytes: Callable[[], int],
-    page: Dashboard,
+    legacy_bytes: Callable[[], int],
+    dashboard: Dashboard,
 ) -> Service:
-    values = KeptValues.below(settings.data_dir, unix_ms)
+    secret_store = KeptValues.below(settings.data_dir, unix_ms)
     actions = runner_settings(settings).actions
     return Service(
         key=key,
         name=settings.name,
         data_dir=settings.data_dir,
-        peer=parts.peer,
-        store=parts.store,
+        peer=components.peer,
+        store=components.store,
         network=network,
-        blobs=parts.blobs,
-        logs_here=parts.logs,
-        copies=copies,
-        values=values,
-        submitter=Submitter(parts.peer.replica, parts.blobs, values, actions, settings.data_dir / "called"),
+        blobs=components.blobs,
+        logs_here=components.logs,
+        copies=blob_fetcher,
+        values=secret_store,
+        submitter=Submitter(
+            components.peer.replica, components.blobs, secret_store, actions, settings.data_dir / "called"
+        ),
         stopping=stopping,
         started_at=trio.current_time(),
         count_network=network.counters,
         find_peer=network.find_peer,
-        isolation=parts.isolation,
-        found_bytes=found_bytes,
-        page_address=lambda: page.address,
+        isolation=components.isolation,
+        found_bytes=legacy_bytes,
+        page_address=lambda: dashboard.address,
     )

@@ -1,7 +1,7 @@
-"""Keeps on disk what the replica worked out from its events, so that a start takes no longer the more history there is.
+"""Saves the replica's derived state to disk, so that startup time does not grow with the history.
 
-It is written when the daemon stops, and signed with this peer's key, since reading it could run any code. One by other
-code, or of another store, counts as none: the replica then takes in all events again.
+The snapshot is written at shutdown. It is authenticated with this peer's key, because unpickling can execute code. A
+snapshot from other code or another store is ignored, and the replica then replays all events.
 """
 
 import copyreg
@@ -28,7 +28,7 @@ from coterie_protocols.scheduling.state import State
 
 SNAPSHOT_FILE: Final = "state.snapshot"
 EVENTS_AFTER_MAX: Final = 20_000
-"""After a start that took in more events than this, about a second of work, a new snapshot is written at once."""
+"""If startup replays more events than this (about a second of work), a new snapshot is written immediately."""
 _DOMAIN: Final = b"coterie/snapshot/1\n"
 _HASH_BYTES: Final = 32
 _PLACE_BYTES: Final = 8
@@ -37,30 +37,30 @@ log = structlog.get_logger(__name__)
 
 
 class SnapshotFile:
-    """The snapshot in a data directory, of the peer that has `key`.
+    """The snapshot in the data directory of the peer that owns `key`.
 
-    It consists of a code that only this peer can make, a hash of the core's code and of what is forgotten, the position
-    and the hash of the last event that it follows from, and the pickled objects.
+    The file contains an HMAC, a hash of the core's code and the pruning checkpoints, the position and hash of the last
+    event included, and the pickled state.
     """
 
     def __init__(self, data_dir: Path, key: SigningKey, store: SqliteStore) -> None:
         self._path = data_dir / SNAPSHOT_FILE
         self._secret = hashlib.sha256(_DOMAIN + key.seed).digest()
         self._store = store
-        self._code = _code()  # ours: by the time that we write, an upgrade may have put other files there
+        self._code = _code()  # computed now, because an upgrade may replace the files before shutdown
 
-    def load(self, replica: Replica, killed_during: Iterable[Cid] = ()) -> None:
-        """Brings a new replica to where the store is. Raises StoreFailed where an event is damaged."""
+    def load(self, replica: Replica, interrupted_tasks: Iterable[Cid] = ()) -> None:
+        """Load the stored state into a new replica. Raise StoreFailed if an event is corrupt."""
         position, derived = self._read(replica)
         self._store.check(position)
         if derived is None:
             replica.persistence.restore_horizon(self._store.forgotten(), self._store.excerpt())
-        replica.load(self._store.replay_checked(position), killed_during, derived)
+        replica.load(self._store.replay_checked(position), interrupted_tasks, derived)
         if self._store.last()[0] - position > EVENTS_AFTER_MAX:
             self.write(replica)
 
     def write(self, replica: Replica) -> None:
-        """Replaces the snapshot. Without one the next start takes longer, and no more."""
+        """Replace the snapshot. A failure is only logged, because it merely slows down the next start."""
         if replica.log.event_count != self._store.count():
             return
         position, digest = self._store.last()
@@ -68,27 +68,30 @@ class SnapshotFile:
         try:
             write_file_durably(self._path, self._mac(body) + body)
         except DiskFailed as error:
-            log.warning("no snapshot written, so that the next start takes longer", reason=error.message)
+            log.warning("cannot write the snapshot; the next start will be slower", reason=error.message)
 
     def _read(self, replica: Replica) -> tuple[int, Derived | None]:
-        """The position of the last event that the snapshot follows from, and what it holds; 0 and None without one."""
+        """Return the position of the snapshot's last event and its state, or (0, None) without a valid snapshot."""
         try:
             data = self._path.read_bytes()
         except OSError:
             return 0, None
         mac, body = data[:_HASH_BYTES], data[_HASH_BYTES:]
-        code, rest = body[:_HASH_BYTES], body[_HASH_BYTES:]
-        position, digest = int.from_bytes(rest[:_PLACE_BYTES], "big"), rest[_PLACE_BYTES : _PLACE_BYTES + _HASH_BYTES]
+        stamp, payload = body[:_HASH_BYTES], body[_HASH_BYTES:]
+        position, digest = (
+            int.from_bytes(payload[:_PLACE_BYTES], "big"),
+            payload[_PLACE_BYTES : _PLACE_BYTES + _HASH_BYTES],
+        )
         if (
             not hmac.compare_digest(mac, self._mac(body))
-            or code != self._stamp(replica)
+            or stamp != self._stamp(replica)
             or not self._store.has_at(position, digest)
         ):
             return 0, None
-        return position, _Reader(rest[_PLACE_BYTES + _HASH_BYTES :], replica).load()
+        return position, _Reader(payload[_PLACE_BYTES + _HASH_BYTES :], replica).load()
 
     def _stamp(self, replica: Replica) -> bytes:
-        """Tells the code and the checkpoints that a snapshot is of, and whether it shows what others forgot."""
+        """Hash the code, the pruning checkpoints, and whether this replica retains runs that others pruned."""
         checkpoints = [event.cid for event in self._store.forgotten()]
         return hashlib.sha256(self._code + repr((checkpoints, replica.settings.keeps_all)).encode()).digest()
 
@@ -97,11 +100,11 @@ class SnapshotFile:
 
 
 def _code() -> bytes:
-    """Tells the code that a snapshot is of: the files of the core, and the interpreter."""
+    """Hash the interpreter version and the paths, sizes and modification times of the core's files."""
     root = Path(coterie_protocols.__path__[0])
     files = sorted(root.rglob("*.py"))
-    told = [f"{file.relative_to(root)} {file.stat().st_size} {file.stat().st_mtime_ns}" for file in files]
-    return hashlib.sha256("\n".join((sys.version, *told)).encode()).digest()
+    file_stamps = [f"{file.relative_to(root)} {file.stat().st_size} {file.stat().st_mtime_ns}" for file in files]
+    return hashlib.sha256("\n".join((sys.version, *file_stamps)).encode()).digest()
 
 
 def _pickled(replica: Replica) -> bytes:
@@ -114,24 +117,23 @@ def _pickled(replica: Replica) -> bytes:
 
 
 def _the_clock() -> Clock:
-    """Stands for the replica's clock wherever something refers to it."""
-    raise TypeError("only a reader has the clock")
+    """A placeholder for the replica's clock in the pickle. Its name is stored in snapshots."""
+    raise TypeError("the clock placeholder can only be resolved while unpickling")
 
 
 def _the_state() -> State:
-    """Stands for the replica's state in the same way: what it holds would else ask a second one."""
-    raise TypeError("only a reader has the state")
+    """A placeholder for the replica's state, so that unpickled objects do not refer to a second copy."""
+    raise TypeError("the state placeholder can only be resolved while unpickling")
 
 
 class _Reader(pickle.Unpickler):
-    """Reads a snapshot for a new replica, which has a clock and a state of its own."""
+    """An unpickler that resolves the placeholders to the clock and state of a new replica."""
 
     def __init__(self, data: bytes, replica: Replica) -> None:
         super().__init__(io.BytesIO(data))
         self._replica = replica
 
     def find_class(self, module: str, name: str) -> Any:
-        """Finds what a name stands for."""
         if (module, name) == (__name__, _the_clock.__name__):
             return lambda: self._replica.persistence.resolve_reference(Clock)
         if (module, name) == (__name__, _the_state.__name__):

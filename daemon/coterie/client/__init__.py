@@ -1,4 +1,4 @@
-"""Lets Python programs use the daemon of this machine: `from coterie import Client`.
+"""The Python client for the local daemon: `from coterie import Client`.
 
-It knows the control socket's API, and imports nothing of what serves it.
+It depends only on the control API, and imports none of the server code.
 """

@@ -1,4 +1,4 @@
-"""Workflows handed to the daemon of this machine, from Python: `Client().submit(...)`.
+"""The Python API for submitting workflows to the local daemon: `Client().submit(...)`.
 
 run = Client().submit(etl.build("https://example.org"), key="nightly-2026-11-21")
 print(run.wait(timeout=600).outputs)
@@ -24,17 +24,18 @@ if TYPE_CHECKING:
     from coterie.engine.model import WorkflowSpec
 
 Placement = Literal["local", "run", "job"]
-"""Where an execution runs. local: this daemon. run: whole, by one peer of the coterie. job: each step by some peer."""
+"""Where a workflow runs: on this daemon (local), entirely on one peer (run), or each step on any peer (job)."""
 
 EXECUTIONS_MAX = 100
 TASKS_MAX = 100
 
 
 class Client:
-    """The daemon at `socket`, else at COTERIE_SOCKET, else that of the user's or the system's service.
+    """A client for the local daemon.
 
-    Every call raises DaemonNotRunning where none answers, and a UserError for what cannot be. It holds no connection:
-    it may be used from several threads, and needs no closing.
+    It connects to `socket` if given, otherwise to COTERIE_SOCKET, otherwise to the user or system service. Any method
+    may raise DaemonNotRunning, or another UserError for an invalid request. The client keeps no connection open, so it
+    is thread-safe and does not need to be closed.
     """
 
     def __init__(self, socket: str | Path | None = None) -> None:
@@ -73,20 +74,30 @@ class Client:
         source: bool | str | Path = True,
         placement: Placement = "local",
     ) -> Any:
-        """Submits a workflow; it is durable when this returns, and goes on whatever becomes of this process.
+        """Submit a workflow. The submission is durable on return, and the workflow continues if this process exits.
 
-        `what` is a `Workflow`, what a decorated workflow's `.build(...)` returned, a `WorkflowSpec`, or the path of a
-        `coterie: 1` file. Returns an `Execution`, or a `Run` where the coterie carries it out (`placement`). The same
-        `key` again gives the execution that was submitted with it first; with `retry`, where that failed, a new one
-        that keeps what had completed and has not changed. Lower `priority` is sooner. With `source` the tree around the
-        functions goes along where a step needs it, or the tree that it names. Raises InvalidWorkflow, UserError.
+        `what` is a `Workflow`, the result of a decorated workflow's `.build(...)`, a `WorkflowSpec`, or the path of a
+        `coterie: 1` file. `inputs` are the values of the workflow's inputs.
+
+        `placement` selects where it runs: "local" on this daemon, "run" entirely on one peer, or "job" with each step
+        on any peer. Return an `Execution` for "local", and a `Run` otherwise.
+
+        `key` is an idempotency key, for local placement only: submitting it again returns the first execution. If that
+        execution failed and `retry` is set, a new one starts and reuses the completed steps that have not changed.
+
+        Lower `priority` values run first. `source` selects the source tree that is uploaded if a step needs one: True
+        for the tree that contains the functions, a path for that tree, or False for none.
+
+        Raise InvalidWorkflow if the workflow is invalid, and UserError if it cannot be submitted.
         """
         match placement:
             case "local":
                 return self._execute(what, inputs or {}, key, retry, priority, source)
             case "run" | "job":
                 if key is not None:
-                    raise UserError("a run of the coterie has no key", "leave out key, or use placement local")
+                    raise UserError(
+                        "`key` is only supported with local placement", "omit key, or use placement='local'"
+                    )
                 prepared = prepare(what, None if isinstance(source, bool) else Path(source))
                 return submit_spread(self.calls, prepared, inputs or {}, placement, priority, source is not False)
             case _:
@@ -101,34 +112,46 @@ class Client:
         source: bool | str | Path = True,
         **schedule: Unpack[ScheduleOptions],
     ) -> Document:
-        """Has the daemon run a workflow at the times `cron`, in UTC or `timezone`; `what` is as for `submit`.
+        """Register a workflow to run on a schedule, replacing any registration with the same name.
 
-        register("nightly", etl.build("2026"), cron="0 3 * * *", timezone="Europe/Berlin")
+        `register("nightly", etl.build("2026"), cron="0 3 * * *", timezone="Europe/Berlin")`
 
-        The same name again replaces it. Without `runs_on` this machine runs it, with this interpreter; else one that
-        offers these labels, with its daemon's own, or `python` there. `env` are variables for its steps; secrets come
-        by them: {"DB_PASSWORD": "${{ secrets.DB_PASSWORD }}"}. `missed` ("skip", "latest", "all") says which times are
-        made up for if no machine was up, `overlap` ("allow", "skip", "cancel") what happens if the last run still runs.
-        Returns coterie.registration/1. Raises InvalidWorkflow, CannotSpread, UserError.
+        `what`, `inputs` and `source` are the same as for `submit`. The schedule options are:
+
+        - `cron`: one or more cron expressions (required).
+        - `timezone`: the time zone of `cron`. The default is UTC.
+        - `runs_on`: the labels that a machine needs. By default, the workflow runs on this machine.
+        - `python`: the interpreter. The default is the current one or, with `runs_on`, that of the machine's daemon.
+        - `env`: environment variables for the steps. Pass secrets as {"DB_PASSWORD": "${{ secrets.DB_PASSWORD }}"}.
+        - `missed`: which runs to catch up on after all machines were offline: "skip", "latest" (default) or "all".
+        - `overlap`: what to do if the previous run is still in progress: "allow" (default), "skip" or "cancel".
+
+        Return a coterie.registration/1 document. Raise InvalidWorkflow if the workflow is invalid, and UserError if an
+        option is invalid or the workflow cannot run on other peers.
         """
-        wanted = schedule_of(schedule)
+        parsed_schedule = schedule_of(schedule)
         prepared = prepare(what, None if isinstance(source, bool) else Path(source))
         return dict(
-            register_scheduled(self.calls, name, prepared, inputs or {}, wanted, with_source=source is not False)
+            register_scheduled(
+                self.calls, name, prepared, inputs or {}, parsed_schedule, with_source=source is not False
+            )
         )
 
     def execution(self, name: str) -> Execution:
-        """One execution: by id, unique prefix of it, @last, @last-failed, or a workflow's id. Raises Refused."""
+        """Return an execution by ID, unique ID prefix, @last, @last-failed, or workflow ID (its latest execution).
+
+        Raise RequestRejected if there is no match.
+        """
         return Execution(self.calls, self.calls.execution(name))
 
     def executions(self, limit: int = EXECUTIONS_MAX, *, workflow: str | None = None) -> list[Execution]:
-        """The newest first, of one workflow or of all."""
+        """Return up to `limit` executions, newest first, optionally only those of `workflow`."""
         return [Execution(self.calls, document) for document in self.calls.executions(limit, workflow)]
 
     def rerun(
         self, run: str, *, failed: bool = False, job: str | None = None, secrets: Mapping[str, str] | None = None
     ) -> Run:
-        """Runs an ended run of the coterie again, by its id or a unique prefix of it, as `Run.rerun` does."""
+        """Rerun a finished run, given its ID or a unique prefix, and return the new run. See `Run.rerun`."""
         return Run(self.calls, self.calls.run(run)).rerun(failed=failed, job=job, secrets=secrets)
 
     def submit_task(
@@ -142,11 +165,15 @@ class Client:
         care: Literal["normal", "careful", "at-most-once"] = "normal",
         key: str = "",
     ) -> WorkerTask:
-        """Submits a task for workers, with an input that has a form in JSON; it is durable when this returns.
+        """Submit a task for workers. The task is durable on return. `input` must be JSON-serializable.
 
-        A worker that names all of `tags` gets it. Lower `priority` is sooner. A failure is tried again `retries` times.
-        With `care` careful it begins 1.5 s later and hardly ever twice; at-most-once, it fails if its worker is lost.
-        The same `key` again gives the task that was submitted with it first.
+        Only a worker that has all of `tags` receives the task. Lower `priority` values run first. A failed task is
+        retried up to `retries` times.
+
+        `care` is the execution guarantee. With "careful", the task starts 1.5 s later and very rarely runs twice. With
+        "at-most-once", it fails if its worker is lost.
+
+        `key` is an idempotency key: submitting it again returns the first task.
         """
         request = {"name": name, "input": input, "tags": list(tags), "priority": priority, "retries": retries}
         return WorkerTask(self.calls, self.calls.submit_task({**request, "care": care, "key": key}))
@@ -154,19 +181,19 @@ class Client:
     def next_task(
         self, tags: Iterable[str] = (), *, wait: float | None = None, lease: float | None = None
     ) -> WorkerTask | None:
-        """Waits for a task that a worker with these tags can do. None if there is none within `wait` seconds.
+        """Wait for a task that a worker with `tags` can run, and claim it. Return None after `wait` seconds.
 
-        It is this process's while it lives, and then goes to another worker; with `lease` it is for so many seconds
-        after each `heartbeat()`. End it with `complete()` or `fail()`.
+        This process holds the task until it exits, and the task is then reassigned. With `lease`, it holds the task for
+        that many seconds after each `heartbeat()`. Finish the task with `complete()` or `fail()`.
         """
         return next_task(self.calls, tags, wait, lease)
 
     def task(self, name: str) -> WorkerTask:
-        """One task for workers: by id, unique prefix of it, or key. Raises Refused."""
+        """Return a worker task by ID, unique ID prefix or key. Raise RequestRejected if there is no match."""
         return WorkerTask(self.calls, self.calls.task(name))
 
     def tasks(self, limit: int = TASKS_MAX) -> list[WorkerTask]:
-        """The newest tasks for workers first, without their inputs and outputs."""
+        """Return up to `limit` worker tasks, newest first, without their inputs and outputs."""
         return [WorkerTask(self.calls, document) for document in self.calls.tasks(limit)["tasks"]]
 
     def _execute(

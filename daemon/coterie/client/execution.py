@@ -1,4 +1,4 @@
-"""One execution in the daemon, as a handle to look at it and to give it commands."""
+"""A handle for inspecting and controlling an execution in the daemon."""
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 ERRORS_MAX = 100
 TRACEBACKS_MAX = 5
-NOT_FOUND = 5  # the exit code of all that is not there
+NOT_FOUND = 5
 
 
 class Execution:
-    """An execution as last read from the daemon: `refresh()` and every command read it again.
+    """A handle to an execution. Its properties are cached; `refresh()` and every command update them.
 
-    `document` is coterie.execution/1 as the daemon sent it. `returned` makes what a workflow function returned of the
-    results of its steps.
+    `document` is the daemon's coterie.execution/1 document. `returned` computes the workflow function's return value
+    from the step results.
     """
 
     def __init__(
@@ -36,55 +36,55 @@ class Execution:
 
     @property
     def id(self) -> str:
-        """Its id, `ex-...`."""
+        """The execution ID, `ex-...`."""
         return self.document["id"]
 
     @property
     def workflow(self) -> str:
-        """The id of its workflow."""
+        """The workflow ID."""
         return self.document["workflow"]
 
     @property
     def status(self) -> str:
-        """pending, running, paused, completed, failed or cancelled."""
+        """One of pending, running, paused, completed, failed or cancelled."""
         return self.document["status"]
 
     @property
     def done(self) -> bool:
-        """Has it ended?"""
+        """Whether the execution has completed, failed or been cancelled."""
         return self.status in ENDED
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """Counts the steps by state."""
+        """The number of steps in each state."""
         return self.document["counts"]
 
     @property
     def reason(self) -> str:
-        """The reason why it failed, was cancelled, or waits."""
+        """The reason why the execution failed, was cancelled or is waiting."""
         return self.document["reason"]
 
     @property
     def outputs(self) -> Mapping[str, Any]:
-        """The outputs of the workflow, once it has completed."""
+        """The workflow's outputs, available once it has completed."""
         return self.document["outputs"]
 
     @property
     def asks(self) -> list[Document]:
-        """The open questions to people: step, form (a JSON Schema), deadline_at. See `answer`."""
+        """The pending input requests, each with step, form (a JSON Schema) and deadline_at. See `answer`."""
         return cast(list[Document], self.document["asks"])
 
-    # --- looking ---
+    # --- inspection ---
 
     def refresh(self) -> "Execution":
-        """Asks the daemon again, and returns itself."""
+        """Reload the execution from the daemon and return self."""
         return self._now(self._calls.execution(self.id))
 
     def wait(self, timeout: float | None = None) -> "WorkflowResult":
-        """Waits for its end, without polling, and returns the result. `timeout` is in seconds.
+        """Wait for the execution to finish and return its result. This does not poll.
 
-        Raises WorkflowFailed where it did not complete, TimeoutError, and StreamEnded when the daemon goes away: the
-        execution goes on when that is back.
+        Raise WorkflowFailed if it did not complete, and TimeoutError after `timeout` seconds. Raise StreamEnded if the
+        daemon stops; the execution resumes when the daemon restarts.
         """
         if not self.done:
             try:
@@ -95,73 +95,83 @@ class Execution:
         return _result(self._calls, self.document).raise_for_status()
 
     def steps(self) -> Iterator[Document]:
-        """Every step: id, position, name, type, state, attempt, times, reason, needs."""
+        """Yield every step, with its id, position, name, type, state, attempt, times, reason and needs."""
         return cast(Iterator[Document], self._calls.all_steps(self.id))
 
     def result(self, step: str | None = None) -> Any:
-        """The result of a step, as JSON. Raises Refused if it has not completed.
+        """Return the JSON result of `step`. Raise RequestRejected if the step has not completed.
 
-        Without `step`, what the workflow function returned, if `etl.submit(...)` submitted it: waits for the end, and
-        raises what `wait` raises.
+        Without `step`, wait like `wait` and return the workflow function's return value. This requires an execution
+        started with the function's own `submit` method, as in `etl.submit(...)`.
         """
         if step is not None:
             return self._calls.result(self.id, step)
         if self._returned is None:
-            raise UserError("only etl.submit(...) knows what its function returned", 'name a step: result("total")')
+            raise UserError(
+                "the return value is only available for executions started with etl.submit(...)",
+                'specify a step: result("total")',
+            )
         return self._returned(self.wait())
 
     def logs(self, step: str, *, attempt: int | None = None, follow: bool = False) -> Iterator[str]:
-        """The lines that a step put out, each behind its time, by default in its newest attempt.
+        """Yield the timestamped log lines of a step's `attempt`, by default the latest.
 
-        With `follow` until that attempt ends.
+        With `follow`, continue until that attempt ends.
         """
         return lines_of(self._calls.step_log(self.id, step, attempt, follow))
 
     def events(self) -> Generator[tuple[str, Document]]:
-        """("execution", its document) and ("step", a step) as they change, until it has ended."""
+        """Yield ("execution", document) and ("step", step) for each change until the execution finishes."""
         return self._events(None)
 
     def explain(self, step: str | None = None) -> list[Document]:
-        """Explains the state of a step, or of each that did not simply complete: step, state, why, history."""
+        """Explain the state of `step`, or of every step that did not complete normally.
+
+        Each entry has the keys step, state, why and history.
+        """
         return cast(list[Document], self._calls.explain(self.id, step)["steps"])
 
     def metrics(self) -> Document:
-        """Durations, waits, retries, parallel efficiency."""
+        """Return durations, wait times, retries and parallel efficiency."""
         return cast(Document, self._calls.execution_metrics(self.id))
 
-    # --- commands; each raises Refused where the execution is in no state for it ---
+    # --- commands; each raises RequestRejected if the execution's state does not allow it ---
 
     def cancel(self, reason: str = "") -> "Execution":
-        """Stops what runs and starts nothing more; returns once it has ended."""
+        """Stop running steps and start no new ones. Return self once the execution has finished."""
         return self._command("cancel", {"reason": reason})
 
     def pause(self) -> "Execution":
-        """Starts nothing more until it is resumed; what runs goes on."""
+        """Start no new steps until `resume` is called. Running steps continue. Return self."""
         return self._command("pause")
 
     def resume(self) -> "Execution":
-        """Goes on with a paused execution."""
+        """Resume a paused execution and return self."""
         return self._command("resume")
 
     def retry(self, step: str | None = None) -> "Execution":
-        """Tries what failed (or one step) again, in this execution."""
+        """Retry all failed steps, or only `step`, within this execution. Return self."""
         return self._command("retry", {} if step is None else {"step": step})
 
     def rerun(self, *, failed: bool = False, step: str | None = None) -> "Execution":
-        """A new execution of the same plan: all of it, what had not completed, or `step` and what depends on it."""
+        """Start and return a new execution of the same plan.
+
+        By default all steps run. With `failed`, only steps that did not complete run. With `step`, only that step and
+        its dependents run.
+        """
         body: Document = {"failed": failed} if step is None else {"failed": failed, "step": step}
         return Execution(self._calls, self._calls.command(self.id, "rerun", body))
 
     def skip(self, step: str, reason: str = "") -> "Execution":
-        """Has a step count as done without a result; one that runs is stopped."""
+        """Mark a step as done without a result, stopping it if it is running. Return self."""
         return self._command("skip", {"step": step, "reason": reason})
 
     def signal(self, name: str, data: Any = None) -> "Execution":
-        """Sends a signal; a `wait` step takes it, now or later."""
+        """Send a signal to a current or future `wait` step. Return self."""
         return self._command("signal", {"name": name, "data": data})
 
     def answer(self, step: str, value: Mapping[str, Any]) -> "Execution":
-        """Answers an `input` step, by the names of its fields."""
+        """Answer an `input` step with a mapping of field names to values. Return self."""
         return self._command("answer", {"step": step, "value": dict(value)})
 
     def _command(self, verb: str, body: Document | None = None) -> "Execution":
@@ -179,7 +189,7 @@ class Execution:
 
 
 class _Results(Mapping[str, Any]):
-    """The results of completed steps, by id; each is read when it is looked at."""
+    """The results of completed steps by ID. Each result is fetched on access."""
 
     def __init__(self, calls: Client, execution: str) -> None:
         self._calls = calls
@@ -188,15 +198,15 @@ class _Results(Mapping[str, Any]):
     def __getitem__(self, step: str) -> Any:
         try:
             return self._calls.result(self._execution, step)
-        except Refused as refused:
-            if refused.exit_code == NOT_FOUND:
+        except Refused as error:
+            if error.exit_code == NOT_FOUND:
                 raise KeyError(step) from None
             raise
 
     def __iter__(self) -> Iterator[str]:
         for step in self._calls.all_steps(self._execution):
             if step["id"].endswith("]"):
-                return  # the children of map steps come last, and are in their results
+                return  # children of map steps come last, and are included in their parents' results
             if step["state"] == "completed":
                 yield step["id"]
 
@@ -213,7 +223,10 @@ def _result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
     from coterie.engine.outcome import WorkflowResult
 
     errors = _errors(calls, document)
-    began, ended = (datetime.fromisoformat(at) if at else None for at in (document["started_at"], document["ended_at"]))
+    started, finished = (
+        datetime.fromisoformat(timestamp) if timestamp else None
+        for timestamp in (document["started_at"], document["ended_at"])
+    )
     return WorkflowResult(
         workflow_id=document["workflow"],
         execution_id=document["id"],
@@ -222,26 +235,28 @@ def _result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
         results=_Results(calls, document["id"]),
         outputs=document["outputs"] or {},
         errors=errors,
-        execution_time=(ended - began).total_seconds() if began and ended else 0.0,
+        execution_time=(finished - started).total_seconds() if started and finished else 0.0,
         reason=document["reason"] or "",
         tracebacks=_tracebacks(calls, document["id"], list(errors)[:TRACEBACKS_MAX]),
     )
 
 
 def _tracebacks(calls: Client, execution: str, failed: list[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    tracebacks: dict[str, str] = {}
     for step in failed:
-        for told in calls.explain(execution, step)["steps"]:
-            details = [each["detail"] for each in told["history"] if each["kind"] == "failed" and each["detail"]]
+        for explanation in calls.explain(execution, step)["steps"]:
+            details = [
+                entry["detail"] for entry in explanation["history"] if entry["kind"] == "failed" and entry["detail"]
+            ]
             if details:
-                found[step] = details[-1]
-    return found
+                tracebacks[step] = details[-1]
+    return tracebacks
 
 
 def _errors(calls: Client, document: ExecutionDocument) -> dict[str, str]:
-    found: dict[str, str] = {}
+    errors: dict[str, str] = {}
     if document["counts"].get("failed"):
         for step in calls.all_steps(document["id"]):
-            if step["state"] == "failed" and len(found) < ERRORS_MAX:
-                found[step["id"]] = step["reason"]
-    return found
+            if step["state"] == "failed" and len(errors) < ERRORS_MAX:
+                errors[step["id"]] = step["reason"]
+    return errors

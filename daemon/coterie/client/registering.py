@@ -1,4 +1,4 @@
-"""Registers workflows of the engine with the daemon, which starts them at the times of a schedule."""
+"""Registers engine workflows with the daemon, which runs them on a schedule."""
 
 import re
 import sys
@@ -25,10 +25,10 @@ def register_scheduled(
     with_source: bool = True,
     say: Callable[[str], None] | None = None,
 ) -> RegistrationDocument:
-    """Registers it, with its source tree, in the place of an earlier one of that name (coterie.registration/1).
+    """Register a workflow and its source tree, replacing any with the same name. Return coterie.registration/1.
 
-    Without labels this machine runs it, with the interpreter of this process; else a machine that offers them does,
-    with its daemon's own. `schedule.python` names another one. Raises InvalidWorkflow, CannotSpread, UserError.
+    Without labels it runs on this machine with the current interpreter. With labels it runs on a matching machine with
+    that daemon's interpreter. `schedule.python` overrides both. Raise InvalidWorkflow or another UserError.
     """
     from coterie.engine.planning.spec_document import spec_from_json
     from coterie.engine.spread.scheduled import scheduled
@@ -56,19 +56,19 @@ def register_scheduled(
     request = {"name": name, "missed": schedule.missed, "overlap": schedule.overlap, "submit": submit}
     try:
         return calls.register(request)
-    except Refused as refused:
-        raise _without_file(refused, text) from None
+    except Refused as error:
+        raise _without_file(error, text) from None
 
 
-def _without_file(refused: Refused, text: str) -> Refused:
-    """The same, with what stands at the places that it names: the file was made here, and its user has none."""
+def _without_file(error: Refused, text: str) -> Refused:
+    """Replace file positions in the error with the lines they refer to. The user never sees the generated file."""
     lines = text.splitlines()
-    detail = _PLACE.sub(lambda place: f"register: {lines[int(place[1]) - 1].strip()}: ", refused.message)
-    return Refused({**refused.problem, "detail": detail})
+    detail = _PLACE.sub(lambda match: f"register: {lines[int(match[1]) - 1].strip()}: ", error.message)
+    return Refused({**error.problem, "detail": detail})
 
 
 def _use(python: str | None, document: Document) -> None:
-    """Has the functions run with that interpreter, unless a step names its own."""
+    """Set the interpreter of every function step that does not specify one."""
     if python is None:
         return
     for step in all_steps(document["steps"]):

@@ -1,4 +1,4 @@
-"""Builds a submission: the workflow's document, with functions by import path, and the source tree that it needs."""
+"""Builds a submission: the workflow document, with functions referenced by import path, and its source tree."""
 
 import json
 import os
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 Functions = Mapping[str, Callable[..., Any]]
 
 FILELESS: Final = frozenset({"input", "http", "ai", "conditional", "output", "wait"})
-"""Steps of these types never look at the source tree. Those of third parties may."""
+"""Step types that never read the source tree. Third-party types might."""
 
 INSTALLED: Final = frozenset({"site-packages", "dist-packages"})
 
 
 @dataclass(frozen=True, slots=True)
 class PreparedWorkflow:
-    """A workflow, its document, and the top of its source tree; `root` is None where no step needs the tree."""
+    """A workflow with its document and the root of its source tree."""
 
     spec: "WorkflowSpec"
     document: "dict[str, Json]"
@@ -36,47 +36,51 @@ class PreparedWorkflow:
 
     @property
     def root(self) -> Path | None:
-        """The tree that goes along."""
+        """The source tree to upload, or None if no step needs it."""
         return self.tree if needs_source(self.document) else None
 
 
-def prepare(what: object, root: Path | None = None) -> PreparedWorkflow:
-    """Prepares anything that can be submitted. `root` is the source tree, found by itself if it is None.
+def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
+    """Prepare a workflow object or file for submission. `root` is the source tree, detected if it is None.
 
-    Raises InvalidWorkflow, and UserError for functions that another process cannot find.
+    Raise InvalidWorkflow, or UserError if another process could not import one of its functions.
     """
     from coterie.engine.definition import Workflow
     from coterie.engine.functions.location import check_no_import
     from coterie.engine.model import WorkflowSpec
 
     check_no_import()
-    if isinstance(what, Workflow):
-        return _prepared(what.spec(), what.functions, root)
-    if isinstance(what, WorkflowSpec):
-        return _prepared(what, {}, root)
-    if isinstance(what, str | Path):
-        return prepare_file(Path(what), root)
-    if hasattr(what, "build"):
-        raise UserError("a workflow function is submitted with its arguments", "submit(etl.build(...))")
-    raise UserError(f"a {type(what).__name__} can't be submitted", "submit a Workflow or the path of a workflow file")
+    if isinstance(workflow, Workflow):
+        return _prepared(workflow.spec(), workflow.functions, root)
+    if isinstance(workflow, WorkflowSpec):
+        return _prepared(workflow, {}, root)
+    if isinstance(workflow, str | Path):
+        return prepare_file(Path(workflow), root)
+    if hasattr(workflow, "build"):
+        raise UserError(
+            "a workflow function must be built with its arguments before it is submitted", "submit(etl.build(...))"
+        )
+    raise UserError(
+        f"cannot submit an object of type {type(workflow).__name__}", "submit a Workflow or the path of a workflow file"
+    )
 
 
 def prepare_file(path: Path, root: Path | None = None) -> PreparedWorkflow:
-    """Prepares a `coterie: 1` file. Raises InvalidWorkflow with file, line and column of every problem."""
+    """Prepare a `coterie: 1` file. Raise InvalidWorkflow with the file, line and column of every error."""
     from coterie.engine.files.reader import read_workflow_file
     from coterie.source.git.git_command import source_root
     from coterie.system.given_file import is_engine_file
 
-    top = root or source_root(path)
-    spec = read_workflow_file(path, top)
+    root_dir = root or source_root(path)
+    spec = read_workflow_file(path, root_dir)
     if not is_engine_file(path.read_text(errors="replace")):
-        raise UserError(f"{path} is no workflow file of the engine", "its first line must be `coterie: 1`")
-    prepared = _sent(spec, {}, top)
-    return prepared if root else replace(prepared, tree=_tree_of_file(path, top, prepared.document))
+        raise UserError(f"{path} is not an engine workflow file", "its first line must be `coterie: 1`")
+    prepared = _sent(spec, {}, root_dir)
+    return prepared if root else replace(prepared, tree=_tree_of_file(path, root_dir, prepared.document))
 
 
 def needs_source(document: "Mapping[str, Json]") -> bool:
-    """Does any step look at the source tree: a function's, a shell's, one of a type that is not ours?"""
+    """Return whether any step may read the source tree, as function, shell and third-party steps do."""
     return any(_looks(step) for step in all_steps(document["steps"]))
 
 
@@ -88,7 +92,7 @@ def _looks(step: "Mapping[str, Json]") -> bool:
         case "data_validation":
             return "model" in config
         case "map" | "workflow":
-            return False  # what they run is asked by itself
+            return False  # nested steps are checked separately
         case type_:
             return type_ not in FILELESS
 
@@ -96,9 +100,9 @@ def _looks(step: "Mapping[str, Json]") -> bool:
 def _prepared(spec: "WorkflowSpec", functions: Functions, root: Path | None) -> PreparedWorkflow:
     from coterie.engine.functions.location import import_path_of, plain
 
-    top = root or root_of([plain(function) for function in functions.values()])
-    names = {name: import_path_of(function, top) for name, function in functions.items()}
-    return _sent(spec, names, top)
+    root_dir = root or root_of([plain(function) for function in functions.values()])
+    names = {name: import_path_of(function, root_dir) for name, function in functions.items()}
+    return _sent(spec, names, root_dir)
 
 
 def _sent(spec: "WorkflowSpec", names: Mapping[str, str], root: Path) -> PreparedWorkflow:
@@ -118,13 +122,13 @@ def _import_path(name: str, names: Mapping[str, str]) -> str:
     if ":" in name:
         return name
     raise UserError(
-        f"the daemon knows no function {name!r}: names that were registered hold in their own process",
-        f"give the task the function itself, or where it can be imported from: module:{name}",
+        f"unknown function {name!r}: registered names are only valid in the process that registered them",
+        f"pass the function itself to the task, or its import path: module:{name}",
     )
 
 
 def all_steps(steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
-    """The steps, their compensations, what maps run, and the steps of workflows within the workflow."""
+    """Yield all steps recursively, including compensations, map bodies and the steps of nested workflows."""
     for step in steps:
         yield step
         config = step.get("config", {})
@@ -136,15 +140,15 @@ def all_steps(steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
             yield from all_steps(config["document"]["steps"])
 
 
-# --- the source tree around functions ---
+# --- source tree detection ---
 
 
-def _tree_of_file(path: Path, top: Path, document: "Mapping[str, Json]") -> Path:
-    """The top of the work tree; the file's own folder where the modules that it names lie there, and not at the top."""
-    folder = path.resolve().parent
+def _tree_of_file(path: Path, root_dir: Path, document: "Mapping[str, Json]") -> Path:
+    """Return the working tree's root, or the file's directory if its modules are found only there."""
+    directory = path.resolve().parent
     modules = {_module_of(step) for step in all_steps(document["steps"])} - {""}
-    at_top = all(_lies_in(top, module) or _lies_in(top / "src", module) for module in modules)
-    return top if at_top or not all(_lies_in(folder, module) for module in modules) else folder
+    is_at_root = all(_lies_in(root_dir, module) or _lies_in(root_dir / "src", module) for module in modules)
+    return root_dir if is_at_root or not all(_lies_in(directory, module) for module in modules) else directory
 
 
 def _module_of(step: "Mapping[str, Json]") -> str:
@@ -153,39 +157,39 @@ def _module_of(step: "Mapping[str, Json]") -> str:
     return name.partition(":")[0].partition(".")[0] if isinstance(name, str) else ""
 
 
-def _lies_in(folder: Path, module: str) -> bool:
-    return (folder / f"{module}.py").is_file() or (folder / module).is_dir()
+def _lies_in(directory: Path, module: str) -> bool:
+    return (directory / f"{module}.py").is_file() or (directory / module).is_dir()
 
 
 def root_of(functions: Iterable[Callable[..., Any]]) -> Path:
-    """The top of the tree from which all of the functions can be imported.
+    """Return the root of the tree from which all the functions can be imported.
 
-    That is the git work tree, where their modules lie at its top or in its src/, else the folder that Python imports
-    them from. Without functions it is the tree around the script, or around the working directory.
+    This is the Git working tree if their modules are in its root or its src/ directory, and otherwise the directory
+    that Python imports them from. Without functions, it is the tree that contains the script or the working directory.
     """
     from coterie.source.git.git_command import source_root
 
-    folders = {folder for function in functions if (folder := _import_folder(function)) is not None}
-    if len(folders) > 1:
-        told = " and ".join(sorted(map(str, folders)))
+    directories = {directory for function in functions if (directory := _import_folder(function)) is not None}
+    if len(directories) > 1:
+        listing = " and ".join(sorted(map(str, directories)))
         raise UserError(
-            f"the functions are imported from {told}: one source tree goes along",
-            "name a tree that holds them all: submit(..., source=PATH)",
+            f"the functions are imported from {listing}, but only one source tree can be uploaded",
+            "specify a tree that contains all of them: submit(..., source=PATH)",
         )
-    if folders:
-        folder = folders.pop()
-        top = source_root(folder / "module.py")
-        return top if folder in (top, top / "src") else folder
+    if directories:
+        directory = directories.pop()
+        root_dir = source_root(directory / "module.py")
+        return root_dir if directory in (root_dir, root_dir / "src") else directory
     script = getattr(sys.modules["__main__"], "__file__", None)
     return source_root(Path(script) if script else Path.cwd() / "script.py")
 
 
 def _import_folder(function: Callable[..., Any]) -> Path | None:
-    """The folder that was searched for the function's module; None for modules that are installed."""
+    """Return the directory from which the function's module was imported, or None for an installed module."""
     module = sys.modules.get(function.__module__)
     file = getattr(module, "__file__", None)
     if module is None or file is None:
-        return None  # built in, or of an interpreter: import_path_of says so
+        return None  # built in or defined interactively; reported when the import path is resolved
     path = Path(file).resolve()
     if INSTALLED & set(path.parts) or path.is_relative_to(Path(os.__file__).resolve().parent):
         return None
@@ -195,7 +199,7 @@ def _import_folder(function: Callable[..., Any]) -> Path | None:
 
 
 def _module_name(module: ModuleType) -> str:
-    """The name under which the module is imported; the script that was started is a module at the top."""
+    """Return the module's import name. The main script counts as a top-level module."""
     if module.__name__ != "__main__":
         return module.__name__
     spec = module.__spec__
@@ -206,20 +210,20 @@ def _warn(text: str) -> None:
     warnings.warn(text, stacklevel=2)
 
 
-def upload_tree(client: Client, root: Path, tell: Callable[[str], None] = _warn, workflow: str = "") -> str:
-    """Packs the tree at `root`, hands it to the daemon and returns the name for the submission.
+def upload_tree(client: Client, root: Path, on_warning: Callable[[str], None] = _warn, workflow: str = "") -> str:
+    """Archive and upload the tree at `root`, and return the name to use in the submission.
 
-    `workflow` is the text of the file that it is for, which may ask for more of git's history than the newest commit.
-    `tell` hears what was left out. Raises UserError where it is too large, or no tree of its own.
+    `workflow` is the workflow's text, which may request more Git history than the latest commit. `on_warning` is called
+    for each excluded file. Raise UserError if the tree is too large or is the root or home directory.
     """
     from coterie.source.tree import pack_for_run, pack_source
 
     if root in (Path("/"), home_dir()):
-        raise UserError(f"the source tree would be all of {root}", "put the workflow into a folder of its own")
-    client.health()  # a daemon that is not there is told before a large tree is packed
-    with tempfile.TemporaryDirectory(prefix="coterie-") as folder:
-        tar = Path(folder) / "source.tar"
-        left_out = pack_for_run(root, tar, workflow, True) if workflow else pack_source(root, tar).left_out
-        for name in left_out:
-            tell(f"left out of the source tree: {name}")
+        raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
+    client.health()  # fail before archiving a large tree if the daemon is not running
+    with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+        tar = Path(directory) / "source.tar"
+        excluded = pack_for_run(root, tar, workflow, True) if workflow else pack_source(root, tar).left_out
+        for name in excluded:
+            on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

@@ -1,4 +1,4 @@
-"""One workflow that the coterie carries out, as a handle: `Client().submit(..., placement="job")`."""
+"""A handle to a workflow run on the coterie, as returned by `Client().submit(..., placement="job")`."""
 
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -14,19 +14,19 @@ ENDED: Final = frozenset({"success", "failure", "cancelled"})
 
 
 class RunFailed(Exception):
-    """A run did not succeed; `run` has the rest."""
+    """A run failed or was cancelled. The `run` attribute is its `Run`."""
 
     def __init__(self, run: "Run") -> None:
-        told = "; ".join(f"{step}: {message}" for step, message in list(run.errors.items())[:5])
-        super().__init__(f"{run.id} {run.status}: {told or 'see its log'}")
+        summary = "; ".join(f"{step}: {message}" for step, message in list(run.errors.items())[:5])
+        super().__init__(f"{run.id} {run.status}: {summary or 'see its log'}")
         self.run = run
 
 
 class Run:
-    """A run as last read from the daemon; `refresh()` and commands read it again.
+    """A handle to a run. Its properties are cached; `refresh()` and commands update them.
 
-    `document` is coterie.run/1 as the daemon sent it. `notes` tell what is done differently than the workflow asks.
-    Without `spec` it is a run of a GitHub Actions file.
+    `document` is the daemon's coterie.run/1 document. `notes` lists the ways in which the run deviates from the
+    workflow's definition. `spec` is None for a run of a GitHub Actions file.
     """
 
     def __init__(
@@ -49,22 +49,22 @@ class Run:
 
     @property
     def id(self) -> str:
-        """Its id, the same on every peer."""
+        """The run ID, which is the same on every peer."""
         return self.document["run"]
 
     @property
     def status(self) -> str:
-        """queued, running, success, failure or cancelled."""
+        """One of queued, running, success, failure or cancelled."""
         return self.document["status"]
 
     @property
     def done(self) -> bool:
-        """Has it ended?"""
+        """Whether the run has succeeded, failed or been cancelled."""
         return self.status in ENDED
 
     @property
     def outputs(self) -> Mapping[str, Any]:
-        """The outputs of the workflow so far; of a GitHub Actions file the outputs of each job, by id."""
+        """The workflow's outputs so far. For a GitHub Actions file, each job's outputs by job ID."""
         if self._spec is None:
             return {job["id"]: job["outputs"] for job in self.document["jobs"] if job["outputs"]}
         from coterie.engine.spread.document import outputs_of
@@ -73,14 +73,14 @@ class Run:
 
     @property
     def results(self) -> Mapping[str, Any]:
-        """The results of its completed steps, by id."""
+        """The results of completed steps, by step ID."""
         from coterie.engine.spread.document import results_of
 
         return results_of(self.document)
 
     @property
     def errors(self) -> Mapping[str, str]:
-        """The errors of its failed steps, by id."""
+        """The error messages of failed steps, by step ID."""
         jobs = self.document["jobs"]
         return {
             job["id"]: str(job["outputs"].get("error") or job["reason"]) for job in jobs if job["status"] == "failure"
@@ -88,19 +88,20 @@ class Run:
 
     @property
     def peers(self) -> Mapping[str, str]:
-        """The peer that ran or runs each step, by id."""
+        """The peer that ran or is running each step, by step ID."""
         jobs = self.document["jobs"]
         return {job["id"]: str(job["peer"]) for job in jobs if job["peer"]}
 
     def refresh(self) -> "Run":
-        """Asks the daemon again, and returns itself."""
+        """Reload the run from the daemon and return self."""
         self.document = self._calls.run(self.id)
         return self
 
     def wait(self, timeout: float | None = None) -> "Run":
-        """Waits for its end, without polling, and returns itself. `timeout` is in seconds.
+        """Wait for the run to finish and return self. This does not poll.
 
-        Raises RunFailed where it did not succeed, TimeoutError, and StreamEnded when the daemon goes away.
+        Raise RunFailed if it did not succeed, TimeoutError after `timeout` seconds, and StreamEnded if the daemon
+        stops.
         """
         try:
             for event, document in self._calls.events(self.id, timeout):
@@ -115,19 +116,19 @@ class Run:
         return self
 
     def rerun(self, *, failed: bool = False, job: str | None = None, secrets: Mapping[str, str] | None = None) -> "Run":
-        """Runs it again once it has ended, and returns the new run.
+        """Rerun this finished run and return the new run.
 
-        With `failed` only what did not succeed runs, with `job` only that, each with what depends on it. `secrets` come
-        before those that it had. Raises Refused.
+        With `failed`, only unsuccessful jobs and their dependents run. With `job`, only that job and its dependents
+        run. `secrets` override the original run's secrets. Raise RequestRejected if the run cannot be rerun.
         """
         request = {"failed": failed, "job": job, "secrets": dict(secrets or {})}
         return Run(self._calls, self._calls.rerun(self.id, request), self._spec, self._placement, self.notes)
 
     def cancel(self, reason: str = "") -> "Run":
-        """Asks that nothing more of it be started, and what runs be stopped."""
+        """Request cancellation of running and pending jobs, and return self without waiting."""
         self.document = self._calls.cancel(self.id, reason)
         return self
 
     def logs(self, step: str, *, attempt: int | None = None, follow: bool = False) -> Iterator[str]:
-        """The lines that a step put out, on whichever peer; with `follow` until it ends."""
+        """Yield a step's log lines from the peer that ran it. With `follow`, continue until the step ends."""
         return lines_of(self._calls.log(self.id, step, attempt, follow))

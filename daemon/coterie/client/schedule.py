@@ -1,4 +1,4 @@
-"""The arguments with which a workflow is registered for a schedule, and what can be wrong with them."""
+"""Parses and validates the schedule options of `register`."""
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,12 +11,12 @@ from coterie_protocols.errors import UserError
 if TYPE_CHECKING:
     from coterie_protocols.clock.ops import Missed, Overlap
 
-FIELDS: Final = ("minute", "hour", "day of the month", "month", "day of the week")
-EXAMPLE: Final = "'0 3 * * *' is every night at 3"
+FIELDS: Final = ("minute", "hour", "day of month", "month", "day of week")
+EXAMPLE: Final = "'0 3 * * *' runs daily at 03:00"
 
 
 class ScheduleOptions(TypedDict, total=False):
-    """Keyword arguments of `register`, typed; `Client.register` tells what they mean."""
+    """The keyword arguments of `register`. See `Client.register` for their meaning."""
 
     cron: Required[str | Sequence[str]]
     timezone: str
@@ -29,7 +29,7 @@ class ScheduleOptions(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """The times at which a workflow starts, and the machines for it. Without `labels` that is this one."""
+    """When and where a workflow runs. Without `labels`, it runs on this machine."""
 
     crons: tuple[str, ...]
     timezone: str
@@ -41,13 +41,15 @@ class Schedule:
 
 
 def schedule_of(options: ScheduleOptions) -> Schedule:
-    """The schedule that the arguments ask for. Raises UserError that names the argument, and what to write."""
+    """Parse the options. Raise UserError with the name of the invalid argument and a suggested fix."""
     from coterie_protocols.clock.ops import Missed, Overlap
 
     unknown = sorted(options.keys() - ScheduleOptions.__annotations__.keys())
     if unknown:
-        raise _wrong(f"there is no {unknown[0]}=", f"it takes {', '.join(ScheduleOptions.__annotations__)}")
-    labels = _texts("runs_on", options.get("runs_on", ()), "a label of machines, such as 'gpu'")
+        raise _wrong(
+            f"unknown argument {unknown[0]}=", f"valid arguments: {', '.join(ScheduleOptions.__annotations__)}"
+        )
+    labels = _texts("runs_on", options.get("runs_on", ()), "a machine label, such as 'gpu'")
     python = options.get("python")
     return Schedule(
         crons=_crons(options.get("cron", ())),
@@ -64,78 +66,82 @@ def _wrong(message: str, hint: str) -> UserError:
     return UserError(f"register: {message}", hint)
 
 
-def _texts(argument: str, given: object, meaning: str) -> tuple[str, ...]:
-    found = (given,) if isinstance(given, str) or not isinstance(given, Iterable) else tuple(given)
-    for each in found:
-        if not isinstance(each, str) or not each:
-            raise _wrong(f"{argument} cannot be {each!r}", f"write {meaning}; several are a list")
-    return found
+def _texts(argument: str, value: object, expected: str) -> tuple[str, ...]:
+    items = (value,) if isinstance(value, str) or not isinstance(value, Iterable) else tuple(value)
+    for item in items:
+        if not isinstance(item, str) or not item:
+            raise _wrong(f"{argument} cannot be {item!r}", f"pass {expected}; use a list for several")
+    return items
 
 
-def _crons(given: object) -> tuple[str, ...]:
+def _crons(value: object) -> tuple[str, ...]:
     from coterie_protocols.scheduling.cron import schedule_problem
 
-    found = _texts("cron", given, f"the times of the schedule: {EXAMPLE}")
-    if not found:
-        raise _wrong("cron= is missing, the times of the schedule", f"add cron='0 3 * * *': {EXAMPLE}")
-    schedules = [cron.split() for cron in found]
-    for cron, fields in zip(found, schedules, strict=True):
+    expressions = _texts("cron", value, f"a cron expression: {EXAMPLE}")
+    if not expressions:
+        raise _wrong("cron= is required", f"add cron='0 3 * * *': {EXAMPLE}")
+    schedules = [cron.split() for cron in expressions]
+    for cron, fields in zip(expressions, schedules, strict=True):
         if len(fields) != len(FIELDS):
-            raise _wrong(f"cron={cron!r} is no schedule", f"it has five fields ({', '.join(FIELDS)}): {EXAMPLE}")
-        for place, (name, field) in enumerate(zip(FIELDS, fields, strict=True)):
-            if schedule_problem(" ".join([*["*"] * place, field, *["*"] * (len(FIELDS) - place - 1)])):
-                raise _wrong(f"cron={cron!r}: {field!r} is no {name}", f"the fields are {', '.join(FIELDS)}: {EXAMPLE}")
+            raise _wrong(f"invalid cron={cron!r}", f"expected five fields ({', '.join(FIELDS)}): {EXAMPLE}")
+        for index, (name, field) in enumerate(zip(FIELDS, fields, strict=True)):
+            if schedule_problem(" ".join([*["*"] * index, field, *["*"] * (len(FIELDS) - index - 1)])):
+                raise _wrong(
+                    f"cron={cron!r}: invalid {name} {field!r}", f"the fields are {', '.join(FIELDS)}: {EXAMPLE}"
+                )
     return tuple(" ".join(fields) for fields in schedules)
 
 
-def _timezone(given: object) -> str:
+def _timezone(value: object) -> str:
     from coterie_protocols.scheduling.cron import schedule_problem
 
-    name = str(given)
-    if not name or (isinstance(given, str) and not schedule_problem("* * * * *", name)):
+    name = str(value)
+    if not name or (isinstance(value, str) and not schedule_problem("* * * * *", name)):
         return name
-    found = _zone_like(name)
-    hint = f"write timezone={found!r}" if found else "write the name of a place, such as timezone='Europe/Berlin'"
-    raise _wrong(f"timezone={given!r} is no time zone", hint)
+    suggestion = _zone_like(name)
+    hint = (
+        f"use timezone={suggestion!r}" if suggestion else "use an IANA time zone name, such as timezone='Europe/Berlin'"
+    )
+    raise _wrong(f"timezone={value!r} is not a valid time zone", hint)
 
 
 def _zone_like(name: str) -> str | None:
-    """The place that was meant: `Europe/Berlin` for "Berlin" and for "europe/berln". Abbreviations name none."""
+    """Suggest a zone, such as `Europe/Berlin` for "Berlin" or "europe/berln". Abbreviations do not match."""
     from zoneinfo import available_timezones
 
     zones = {zone.lower(): zone for zone in sorted(available_timezones()) if "/" in zone}
-    wanted = name.strip().lower().replace(" ", "_")
-    for known, zone in zones.items():
-        if wanted in (known, known.rpartition("/")[2]):
+    normalized = name.strip().lower().replace(" ", "_")
+    for lowercase, zone in zones.items():
+        if normalized in (lowercase, lowercase.rpartition("/")[2]):
             return zone
-    close = get_close_matches(wanted, zones, 1, 0.8)
-    return zones[close[0]] if close else None
+    matches = get_close_matches(normalized, zones, 1, 0.8)
+    return zones[matches[0]] if matches else None
 
 
-def _python(given: Any, is_elsewhere: bool) -> str:
+def _python(value: Any, is_remote: bool) -> str:
     try:
-        path = os.fspath(given)
+        path = os.fspath(value)
     except TypeError:
         path = ""
     if not isinstance(path, str) or not path:
-        raise _wrong(f"python={given!r} is no program", "write the path of an interpreter: '/opt/etl/bin/python'")
-    if os.path.isabs(path) and not is_elsewhere and not os.path.exists(path):
-        raise _wrong(f"python={path!r} is not on this machine", "leave it out for the interpreter that runs this")
+        raise _wrong(f"python={value!r} is not a path", "pass the path of an interpreter: '/opt/etl/bin/python'")
+    if os.path.isabs(path) and not is_remote and not os.path.exists(path):
+        raise _wrong(f"python={path!r} does not exist on this machine", "omit it to use the current interpreter")
     return path
 
 
-def _env(given: object) -> dict[str, str]:
-    if not isinstance(given, Mapping):
-        raise _wrong(f"env={given!r} is no dict", "write env={'NAME': 'value'}")
-    for name, value in given.items():
+def _env(env: object) -> dict[str, str]:
+    if not isinstance(env, Mapping):
+        raise _wrong(f"env={env!r} is not a mapping", "use env={'NAME': 'value'}")
+    for name, value in env.items():
         if not isinstance(name, str) or not name or "=" in name:
-            raise _wrong(f"env={{{name!r}: ...}} names no variable", "write env={'NAME': 'value'}")
+            raise _wrong(f"env={{{name!r}: ...}} has an invalid variable name", "use env={'NAME': 'value'}")
         if not isinstance(value, str | int | float):
-            raise _wrong(f"env={{{name!r}: {value!r}}} is no text", f"write env={{{name!r}: {str(value or '')!r}}}")
-    return dict(given)
+            raise _wrong(f"env={{{name!r}: {value!r}}} is not a string", f"use env={{{name!r}: {str(value or '')!r}}}")
+    return dict(env)
 
 
-def _one_of(argument: str, given: Any, known: tuple[str, ...]) -> Any:
-    if given not in known:
-        raise _wrong(f"{argument}={given!r} is unknown", f"write one of {', '.join(map(repr, known))}")
-    return given
+def _one_of(argument: str, value: Any, choices: tuple[str, ...]) -> Any:
+    if value not in choices:
+        raise _wrong(f"{argument}={value!r} is invalid", f"use one of {', '.join(map(repr, choices))}")
+    return value

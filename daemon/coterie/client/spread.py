@@ -1,4 +1,4 @@
-"""Submits a workflow of the engine as a run of the coterie."""
+"""Submits an engine workflow as a distributed run on the coterie."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Literal
@@ -15,25 +15,26 @@ def submit_spread(
     placement: Literal["run", "job"],
     priority: float | None,
     with_source: bool,
-    say: Callable[[str], None] | None = None,
+    on_warning: Callable[[str], None] | None = None,
 ) -> Run:
-    """Translates, sends the source tree where a step needs it, and submits. `say` is told what is left out of the tree.
+    """Translate the workflow, upload the source tree if a step needs it, and submit the run.
 
-    Raises InvalidWorkflow, and CannotSpread with all that peers cannot do together.
+    `on_warning` is called for each file excluded from the tree. Raise InvalidWorkflow, or a UserError that lists the
+    features that a distributed run does not support.
     """
     from coterie.engine.planning.spec_document import spec_from_json
     from coterie.engine.spread.document import EVENT, spread
 
-    spec = spec_from_json(prepared.document)  # with functions by import path
+    spec = spec_from_json(prepared.document)  # functions are referenced by import path
     tree = prepared.root if with_source else None
-    sheet = spread(spec, inputs, placement=placement, source=tree is not None)
+    plan = spread(spec, inputs, placement=placement, source=tree is not None)
     request: Document = {
         "file": f"{spec.id}.yml",
-        "text": sheet.text,
+        "text": plan.text,
         "event": EVENT,
-        "payload": dict(sheet.payload),
+        "payload": dict(plan.payload),
         "priority": spec.priority if priority is None else priority,
     }
     if tree is not None:
-        request["source"] = upload_tree(calls, tree) if say is None else upload_tree(calls, tree, say)
-    return Run(calls, calls.submit(request), spec, placement, sheet.notes)
+        request["source"] = upload_tree(calls, tree) if on_warning is None else upload_tree(calls, tree, on_warning)
+    return Run(calls, calls.submit(request), spec, placement, plan.notes)

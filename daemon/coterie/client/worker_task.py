@@ -1,4 +1,4 @@
-"""A task for workers, as a handle: `Client().submit_task(...)` for who wants it done, `next_task()` for who does it."""
+"""A handle to a worker task, returned by `Client.submit_task` to submitters and by `Client.next_task` to workers."""
 
 from collections.abc import Iterable
 from time import monotonic, sleep
@@ -14,14 +14,14 @@ from coterie.formats.documents import TaskDocument
 REASON_CHARS_MAX = 512
 NOT_YOURS = "not-your-task"
 RETURN_S = 120.0
-"""The time for a daemon to come back."""
+"""How long a worker waits for the daemon to restart."""
 LOOK_AGAIN_S = 0.5
 ENDLESS_S = 86_400.0
-"""A wait without an end is asked for anew after so long."""
+"""The longest wait of a single request. An unlimited wait repeats the request."""
 
 
 class TaskFailed(Exception):
-    """A task did not succeed; `task` has the rest."""
+    """A task failed or was cancelled. The `task` attribute is its `WorkerTask`."""
 
     def __init__(self, task: "WorkerTask") -> None:
         super().__init__(f"{task.id} {task.status}: {task.reason or 'no reason was given'}")
@@ -29,11 +29,11 @@ class TaskFailed(Exception):
 
 
 class WorkerTask:
-    """A task as last read from the daemon, which is `document` (coterie.task/1); commands read it again.
+    """A handle to a worker task. Its properties come from `document` (coterie.task/1), which commands update.
 
-    A worker ends it by `complete` or `fail`, or works on it in a `with` block: an exception there is printed and fails
-    the task, and the worker goes on with its next one. A task that was cancelled meanwhile, or went to another worker,
-    just ends the block.
+    A worker finishes the task with `complete` or `fail`, or uses it as a context manager. A normal exit from the block
+    completes the task. An exception fails the task, and is printed and suppressed so that the worker can continue. If
+    the task was cancelled or reassigned meanwhile, the block exits silently.
     """
 
     def __init__(self, calls: Client, document: TaskDocument) -> None:
@@ -45,58 +45,61 @@ class WorkerTask:
 
     @property
     def id(self) -> str:
-        """Its id, the same on every peer."""
+        """The task ID, which is the same on every peer."""
         return self.document["task"]
 
     @property
     def name(self) -> str:
-        """The name that its submitter gave it."""
+        """The name that the task was submitted with."""
         return self.document["name"]
 
     @property
     def input(self) -> Any:
-        """The data that it was submitted with."""
+        """The input that the task was submitted with."""
         return self.document["input"]
 
     @property
     def output(self) -> Any:
-        """The data that its worker returned; None until then."""
+        """The worker's output, or None until the task has completed."""
         return self.document["output"]
 
     @property
     def status(self) -> str:
-        """queued, running, success, failure or cancelled."""
+        """One of queued, running, success, failure or cancelled."""
         return self.document["status"]
 
     @property
     def reason(self) -> str:
-        """The reason why it failed, or was cancelled."""
+        """The reason why the task failed or was cancelled."""
         return self.document["reason"]
 
     @property
     def done(self) -> bool:
-        """Has it ended, well or not?"""
+        """Whether the task has succeeded, failed or been cancelled."""
         return self.status in ENDED
 
     def refresh(self) -> "WorkerTask":
-        """Asks the daemon again, and returns itself."""
+        """Reload the task from the daemon and return self."""
         self.document = self._calls.task(self.id)
         return self
 
     def wait(self, timeout: float | None = None) -> "WorkerTask":
-        """Waits for its end, and returns itself. `timeout` is in seconds. Raises TaskFailed, TimeoutError."""
-        until = None if timeout is None else monotonic() + timeout
+        """Wait for the task to finish and return self.
+
+        Raise TaskFailed if it did not succeed, and TimeoutError after `timeout` seconds.
+        """
+        deadline = None if timeout is None else monotonic() + timeout
         while not self.done:
-            left = LOOK_S if until is None else until - monotonic()
-            if left <= 0:
+            remaining_s = LOOK_S if deadline is None else deadline - monotonic()
+            if remaining_s <= 0:
                 raise TimeoutError(f"{self.id} is {self.status} after {timeout:g} s")
-            self.document = self._calls.task(self.id, left)
+            self.document = self._calls.task(self.id, remaining_s)
         if self.status != "success":
             raise TaskFailed(self)
         return self
 
     def cancel(self, reason: str = "") -> "WorkerTask":
-        """Ends it, whoever works on it."""
+        """Cancel the task, even if a worker is running it. Return self."""
         self.document = self._calls.cancel_task(self.id, reason)
         return self
 
@@ -112,24 +115,32 @@ class WorkerTask:
             elif isinstance(error, Exception):
                 print_exception(error)
                 self.fail(f"{type(error).__name__}: {error}"[:REASON_CHARS_MAX])
-        except Refused as refused:
-            if not _is_lost(refused):
+        except Refused as rejection:
+            if not _is_lost(rejection):
                 raise
-        return isinstance(error, Exception)  # what ends the process leaves the task to others
+        return isinstance(error, Exception)  # on SystemExit or KeyboardInterrupt, another worker gets the task
 
-    # -- for its worker ---------------------------------------------------------------------------------------------
+    # --- worker methods ---
 
     def heartbeat(self) -> None:
-        """Tells that the worker is still at work. Raises Refused where the task is no longer its own: then stop."""
+        """Renew the lease. Raise RequestRejected if this worker no longer holds the task; the worker should then
+        stop.
+        """
         self._calls.keep_task(self.id)
 
     def complete(self, output: Any = None) -> "WorkerTask":
-        """Records what it came to, which must have a form in JSON. Raises Refused where it is no longer its own."""
+        """Complete the task with a JSON-serializable `output` and return self.
+
+        Raise RequestRejected if this worker no longer holds the task.
+        """
         self.document = {**self._calls.complete_task(self.id, output), "input": self.input, "output": output}
         return self
 
     def fail(self, reason: str = "", *, retry: bool = False) -> "WorkerTask":
-        """Records that it cannot be done; with `retry` another worker may try. Raises Refused as `complete` does."""
+        """Fail the task and return self. With `retry`, another worker may attempt it.
+
+        Raise RequestRejected if this worker no longer holds the task.
+        """
         self.document = {**self._calls.fail_task(self.id, reason, retry), "input": self.input}
         return self
 
@@ -141,24 +152,24 @@ def _is_lost(error: object) -> bool:
 def next_task(
     calls: Client, tags: Iterable[str], wait: float | None, lease: float | None, *, for_parent: bool = False
 ) -> WorkerTask | None:
-    """Waits for a task for this process, or `for_parent`, for the script that started this command.
+    """Wait for a task and claim it for this process or, with `for_parent`, for the script that ran this command.
 
-    None if there is none within `wait` seconds. Who waits already goes on when the daemon is restarted.
+    Return None after `wait` seconds. A wait in progress survives a restart of the daemon.
     """
     request = {"tags": list(tags), "lease_s": lease, "for_parent": for_parent}
-    until = None if wait is None else monotonic() + wait
+    deadline = None if wait is None else monotonic() + wait
     lost_at = float("-inf")
     while True:
-        left = ENDLESS_S if until is None else max(0.0, until - monotonic())
+        remaining_s = ENDLESS_S if deadline is None else max(0.0, deadline - monotonic())
         try:
-            document = calls.next_task(request, min(left, ENDLESS_S))
+            document = calls.next_task(request, min(remaining_s, ENDLESS_S))
         except (StreamEnded, DaemonNotRunning) as error:
             lost_at = monotonic() if isinstance(error, StreamEnded) else lost_at
-            if monotonic() - lost_at > RETURN_S or not left:
+            if monotonic() - lost_at > RETURN_S or not remaining_s:
                 raise
-            sleep(LOOK_AGAIN_S)  # the daemon may just be restarted: nobody else tells us when it is back
+            sleep(LOOK_AGAIN_S)  # the daemon may be restarting, and polling is the only way to detect its return
             continue
         if document is not None:
             return WorkerTask(calls, document)
-        if left < ENDLESS_S:
+        if remaining_s < ENDLESS_S:
             return None

@@ -1,4 +1,4 @@
-"""Runs GitHub Actions workflows in this process, with neither a daemon nor a coterie.
+"""Runs GitHub Actions workflows in this process, without a daemon or a coterie.
 
-How a job runs is not decided here: the runner is the daemon's own.
+Jobs are executed by the same runner that the daemon uses.
 """

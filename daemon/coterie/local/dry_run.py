@@ -1,4 +1,4 @@
-"""Says what a run would do, by letting it go on as if every job succeeded, and running none."""
+"""Predicts which jobs a run would start, by simulating it as if every job succeeded."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -23,7 +23,7 @@ SCHEMA: Final = "coterie.dry-run/1"
 
 @dataclass(frozen=True, slots=True)
 class JobForecast:
-    """The forecast for one job: `runs`, and why or why not in a sentence."""
+    """The prediction for one job: whether it runs, and the reason."""
 
     job: str
     runs: bool
@@ -34,15 +34,15 @@ class JobForecast:
 
 
 def forecast(prepared: Prepared, run: KeptRun) -> list[JobForecast]:
-    """The jobs in the order in which they would start; those of called workflows after their caller."""
+    """Return a forecast for each job in start order. Jobs of a called workflow follow their caller."""
     return _DryRun(prepared, run).forecast()
 
 
 class _SilentFollower:
-    """Follows a run in which nothing happens."""
+    """A run observer that ignores all events."""
 
     def log(self, job: MatrixJob) -> LogWriter:
-        raise AssertionError(f"{job.id} must not begin")
+        raise AssertionError(f"{job.id} must not start in a dry run")
 
     def began(self, job: MatrixJob) -> None: ...
     def step_began(self, job: MatrixJob, title: str, depth: int) -> None: ...
@@ -56,7 +56,7 @@ class _DryRun(WorkflowRun):
         self._labels = Labels(run.request.labels, standalone_settings().containers, run.request.as_act)
         super().__init__(run_work(prepared, run, None, self._labels), jobs, _SilentFollower())
         self._open: dict[int, str] = {}
-        """Questions that cannot be answered yet, by the identity of the job."""
+        """Reasons why a job cannot be evaluated yet, by `id()` of the job."""
         self._started: list[MatrixJob] = []
         self._kept = KeptOutcomes(run)
 
@@ -75,7 +75,7 @@ class _DryRun(WorkflowRun):
             and "needs" in contexts_used(parse_expression(condition_source(job.if_)))
             and not self._known(workflow, job)
         ):
-            self._open[id(job)] = f"if {job.if_}: known when {', '.join(job.needs_jobs)} ended"
+            self._open[id(job)] = f"if {job.if_}: evaluated after {', '.join(job.needs_jobs)}"
             return None
         return super().decide(workflow, job)
 
@@ -84,36 +84,36 @@ class _DryRun(WorkflowRun):
         if self._known(workflow, waiting):
             return super().expand(workflow, key)
         job = replace(waiting, deferred=False)
-        self._open[id(job)] = f"its matrix or labels are known when {', '.join(waiting.needs_jobs)} ended"
+        self._open[id(job)] = f"its matrix or labels are evaluated after {', '.join(waiting.needs_jobs)}"
         return [job]
 
     def _known(self, workflow: WorkflowInstance, job: PlannedJob) -> bool:
-        """Are the outputs of all that it needs there, from an earlier attempt?"""
+        """Return whether an earlier attempt provides the outputs of all the job's dependencies."""
         return all(self._kept.has_all_of(workflow, need) for need in job.needs_jobs)
 
     def _forecast_of(self, job: MatrixJob) -> JobForecast:
         planned, outcome = job.planned, job.outcome
-        kept = self._kept.of(job) is not None
-        if kept:
-            why = "it has succeeded already"
+        is_reused = self._kept.of(job) is not None
+        if is_reused:
+            reason = "already succeeded"
         elif outcome.status != "success":
-            why = outcome.reason
+            reason = outcome.reason
         elif planned.call is not None:
-            why = f"calls {planned.call.uses}"
+            reason = f"calls {planned.call.uses}"
         else:
-            why = self._open.get(id(planned)) or self._served(planned)
-        runs = outcome.status == "success" and not kept
+            reason = self._open.get(id(planned)) or self._served(planned)
+        runs = outcome.status == "success" and not is_reused
         steps = tuple(step.name or step.uses or (step.run or "").strip().split("\n")[0] for step in planned.steps)
-        return JobForecast(job.id, runs, why, planned.labels, planned.needs_jobs, steps)
+        return JobForecast(job.id, runs, reason, planned.labels, planned.needs_jobs, steps)
 
     def _served(self, job: PlannedJob) -> str:
         return ", ".join(f"{label}: {self._labels.why(label)}" for label in job.labels)
 
 
 def forecast_document(run: KeptRun, jobs: Sequence[JobForecast]) -> dict[str, Any]:
-    """Describes the forecast as a JSON document with stable keys."""
-    listed = [
+    """Return the forecast as a JSON document with stable keys."""
+    entries = [
         {"id": job.job, "runs": job.runs, "why": job.why, "labels": job.labels, "needs": job.needs, "steps": job.steps}
         for job in jobs
     ]
-    return {"schema": SCHEMA, "file": run.request.file, "jobs": listed}
+    return {"schema": SCHEMA, "file": run.request.file, "jobs": entries}

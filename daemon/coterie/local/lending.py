@@ -1,4 +1,4 @@
-"""Lends this machine to a queue of GitHub, Gitea or Forgejo while a command runs; a daemon is not needed."""
+"""Provides self-hosted runners to GitHub, Gitea or Forgejo while a command runs, without a daemon."""
 
 import os
 import platform
@@ -26,86 +26,96 @@ from coterie.system.locations import home_dir, user_data_dir
 from coterie_protocols.errors import UserError
 
 USUAL_PROGRAM: Final = "actions-runner"
-"""The folder in the home that GitHub's own instructions name."""
+"""The directory under the home directory that GitHub's setup instructions use."""
 TAKE_OFF_S_MAX: Final = 10.0
 TELL_S: Final = 0.2
-"""Changes within this time are told together."""
+"""Changes within this interval are reported together."""
 LOOK_S: Final = 5.0
-"""The time between two looks at the jobs of a daemon here."""
+"""How often to poll the local daemon for its number of jobs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Telling:
-    """Hears of single runners (name, what happened, last lines) and, when it changes, of the whole."""
+    """Callbacks for events of one runner (name, event, last log lines) and for changes of the overall status."""
 
     runner: Callable[[str, str, Sequence[str]], None]
     report: Callable[[KeeperReport], None]
 
 
-def lend_here(lent: LentRunners, program: Path | None, slots: int, others: Callable[[], int], telling: Telling) -> None:
-    """Runs runners here until a signal comes. `others` counts the jobs of a coterie here; it may block.
+def lend_here(
+    config: LentRunners, runner_dir: Path | None, slots: int, count_daemon_jobs: Callable[[], int], callbacks: Telling
+) -> None:
+    """Host runners until a signal arrives. `count_daemon_jobs` counts the local daemon's jobs, and may block.
 
-    Raises UserError where nothing can be lent.
+    Raise UserError if this machine cannot provide runners.
     """
-    configure_log("error", "auto")  # what happens is told by `telling`
+    configure_log("error", "auto")  # progress is reported through the callbacks
     try:
-        with work_place(user_data_dir() / "lent-work") as folder:
-            folder.mkdir(mode=0o700)
-            trio.run(_lend, lent, program, slots, others, telling, folder)
+        with work_place(user_data_dir() / "lent-work") as work_dir:
+            work_dir.mkdir(mode=0o700)
+            trio.run(_lend, config, runner_dir, slots, count_daemon_jobs, callbacks, work_dir)
     except BaseExceptionGroup as group:
         raise user_error_in(group) or group from None
 
 
 async def _lend(
-    lent: LentRunners, program: Path | None, slots: int, others: Callable[[], int], telling: Telling, folder: Path
+    config: LentRunners,
+    runner_dir: Path | None,
+    slots: int,
+    count_daemon_jobs: Callable[[], int],
+    callbacks: Telling,
+    work_dir: Path,
 ) -> None:
-    jobs = JobRunner(folder, _settings_with(program, slots))
+    jobs = JobRunner(work_dir, _settings_with(runner_dir, slots))
     load = [0]
     async with http_client() as http:
-        async with lent_machine(jobs, slots, lambda: load[0], folder, telling.runner) as machine:
-            mark = lent.mark(f"{platform.node()}/{os.geteuid()}", os.environ)
-            lending = Lending(lent, lambda _: machine, mark, platform.node(), os.environ)
+        async with lent_machine(jobs, slots, lambda: load[0], work_dir, callbacks.runner) as pool:
+            host_tag = config.mark(f"{platform.node()}/{os.geteuid()}", os.environ)
+            provider = Lending(config, lambda _: pool, host_tag, platform.node(), os.environ)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_count_others, others, load)
-                nursery.start_soon(_tell_changes, lending, telling.report)
-                nursery.start_soon(lending.run, http)
+                nursery.start_soon(_count_others, count_daemon_jobs, load)
+                nursery.start_soon(_tell_changes, provider, callbacks.report)
+                nursery.start_soon(provider.run, http)
                 with trio.open_signal_receiver(*ending_signals()) as signals:
                     await anext(signals)
                 nursery.cancel_scope.cancel()
-        with trio.move_on_after(TAKE_OFF_S_MAX), suppress(UserError):  # else the server does it some day
-            await lending.take_off()
+        with trio.move_on_after(TAKE_OFF_S_MAX), suppress(UserError):  # otherwise the forge removes them eventually
+            await provider.take_off()
 
 
-def _settings_with(program: Path | None, slots: int) -> RunnerSettings:
+def _settings_with(runner_dir: Path | None, slots: int) -> RunnerSettings:
     settings = standalone_settings()
-    program = program or settings.actions.runner_dir or home_dir() / USUAL_PROGRAM
-    if not labels_in(program):
+    runner_dir = runner_dir or settings.actions.runner_dir or home_dir() / USUAL_PROGRAM
+    if not labels_in(runner_dir):
         raise UserError(
-            f"{program} has no runner program",
-            "unpack actions/runner there (github.com/actions/runner/releases), or name its folder: --runner-dir DIR",
+            f"no runner program found in {runner_dir}",
+            "extract actions/runner there (github.com/actions/runner/releases), or specify its directory with "
+            "--runner-dir",
         )
     return replace(
         settings,
         name=platform.node(),
         grace=GRACE,
         jobs_max=slots,
-        actions=replace(settings.actions, runner_dir=program),
-        isolation=replace(settings.isolation, shown=(*settings.isolation.shown, program)),
+        actions=replace(settings.actions, runner_dir=runner_dir),
+        isolation=replace(settings.isolation, shown=(*settings.isolation.shown, runner_dir)),
     )
 
 
-async def _count_others(others: Callable[[], int], load: list[int]) -> None:
+async def _count_others(count_daemon_jobs: Callable[[], int], load: list[int]) -> None:
     while True:
-        load[0] = await trio.to_thread.run_sync(others, abandon_on_cancel=True)
+        load[0] = await trio.to_thread.run_sync(count_daemon_jobs, abandon_on_cancel=True)
         await trio.sleep(LOOK_S)
 
 
-async def _tell_changes(lending: Lending, tell: Callable[[KeeperReport], None]) -> None:
-    """Tells how it goes, whenever that is another than before."""
-    told: KeeperReport | None = None
+async def _tell_changes(provider: Lending, on_report: Callable[[KeeperReport], None]) -> None:
+    """Report the status whenever it changes."""
+    last_report: KeeperReport | None = None
     while True:
-        report = lending.report()
-        if report is not None and (told is None or replace(report, silent_s=0.0) != replace(told, silent_s=0.0)):
-            told = report
-            tell(report)
+        report = provider.report()
+        if report is not None and (
+            last_report is None or replace(report, silent_s=0.0) != replace(last_report, silent_s=0.0)
+        ):
+            last_report = report
+            on_report(report)
         await trio.sleep(TELL_S)

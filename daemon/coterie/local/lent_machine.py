@@ -1,4 +1,4 @@
-"""Runs the runners of other services on this machine alone: without a daemon, in the same sandbox."""
+"""Runs self-hosted runners on this machine without a daemon, in the same sandbox as jobs."""
 
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -23,15 +23,15 @@ from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 
 LINES_SHOWN: Final = 12
-"""The last lines that are shown of a runner that failed."""
+"""The number of log lines shown for a failed runner."""
 ENDED_KEPT_MAX: Final = 100
 _PHASES: Final[Mapping[Status, Phase]] = {"success": "success", "failure": "failure", "cancelled": "stopped"}
 
 
 class LentMachine:
-    """Runs runners here, at most `slots` at a time. `others` tells how many jobs of a coterie want these slots.
+    """Runs at most `slots` runners at a time. `count_daemon_jobs` returns the number of coterie jobs that need slots.
 
-    `tell` hears (runner, what happened, its last lines).
+    `on_event` is called with the runner's name, the event, and its last log lines.
     """
 
     def __init__(
@@ -39,34 +39,34 @@ class LentMachine:
         jobs: JobRunner,
         nursery: trio.Nursery,
         slots: int,
-        others: Callable[[], int],
-        folder: Path,
-        tell: Callable[[str, str, Sequence[str]], None],
+        count_daemon_jobs: Callable[[], int],
+        work_dir: Path,
+        on_event: Callable[[str, str, Sequence[str]], None],
     ) -> None:
         self._jobs = jobs
         self._nursery = nursery
         self._slots = slots
-        self._others = others
-        self._folder = folder
-        self._tell = tell
+        self._others = count_daemon_jobs
+        self._folder = work_dir
+        self._tell = on_event
         self._phases: dict[str, Phase] = {}
         self._running: dict[str, WorkflowRun] = {}
         self._change = trio.Event()
 
     def room(self) -> Room:
-        """The room on this machine."""
+        """Return this machine's capacity."""
         return Room(self._slots, self._others())
 
     def runners(self) -> Mapping[str, Phase]:
-        """The runners of this process, and the last that ended."""
+        """Return the phases of active and recently finished runners."""
         return self._phases
 
     def stranded(self) -> Sequence[str]:
-        """None: they end with this process."""
+        """Return no runners: they all exit with this process."""
         return ()
 
     async def start(self, name: str, start: Start) -> None:
-        """Begins at once."""
+        """Start a runner immediately."""
         plan = plan_workflow(FILE, runner_workflow(name, "here", start))
         values = RunValues({"": {SECRET: start.secret}})
         instance = WorkflowInstance(Submission(plan, "workflow_dispatch", {}, {}, {}, {}), values)
@@ -87,25 +87,27 @@ class LentMachine:
             del self._running[name]
         status = run.machine.status()
         self._phases[name] = _PHASES.get(status, "failure")
-        for ended in [each for each, phase in self._phases.items() if phase not in LIVE][:-ENDED_KEPT_MAX]:
-            del self._phases[ended]
+        for finished in [runner_name for runner_name, phase in self._phases.items() if phase not in LIVE][
+            :-ENDED_KEPT_MAX
+        ]:
+            del self._phases[finished]
         self._tell(name, "ended" if status == "success" else status, () if status != "failure" else tuple(log.lines))
         self._change.set()
 
     async def stop(self, name: str, reason: str) -> None:
-        """Interrupts it; it says goodbye to its server."""
+        """Interrupt a runner, letting it disconnect from its forge."""
         if name in self._running:
             self._running[name].cancel(reason)
         await trio.lowlevel.checkpoint()
 
     async def changed(self) -> None:
-        """Returns when one ended."""
+        """Wait until a runner exits."""
         await self._change.wait()
         self._change = trio.Event()
 
 
 class _LastLines:
-    """Follows one runner, and keeps its last words (`workflow_run.Follower` and `ports.tasks.LogWriter`)."""
+    """A run observer and log writer that retains the last lines of one runner's log."""
 
     def __init__(self) -> None:
         self.lines = deque[str](maxlen=LINES_SHOWN)
@@ -126,11 +128,11 @@ class _LastLines:
 async def lent_machine(
     jobs: JobRunner,
     slots: int,
-    others: Callable[[], int],
-    folder: Path,
-    tell: Callable[[str, str, Sequence[str]], None],
+    count_daemon_jobs: Callable[[], int],
+    work_dir: Path,
+    on_event: Callable[[str, str, Sequence[str]], None],
 ) -> AsyncGenerator[LentMachine]:
-    """Lends this machine; when the context is left, all runners are dead. Raises IsolationFailed."""
+    """Open a pool, and kill all its runners on exit. Raise IsolationFailed if the sandbox is unavailable."""
     async with jobs.ready(), trio.open_nursery() as nursery:
-        yield LentMachine(jobs, nursery, slots, others, folder, tell)
+        yield LentMachine(jobs, nursery, slots, count_daemon_jobs, work_dir, on_event)
         nursery.cancel_scope.cancel()

@@ -1,7 +1,7 @@
-"""Artifacts and caches of jobs (ports.tasks.ArtifactStore), without a daemon.
+"""An ArtifactStore for the artifacts and caches of local runs.
 
-Artifacts lie in the folder of their run, which one process holds at a time, and caches beside all runs. Lists are JSON,
-newest last; whoever writes that of the caches holds `lock`, and a reader sees it before or after.
+Artifacts are stored in the run's directory, which one process locks at a time. Caches are shared by all runs. Indexes
+are JSON lists, newest last. Writers of the cache index hold `lock` and replace it atomically.
 """
 
 import fcntl
@@ -34,13 +34,13 @@ T = TypeVar("T", Artifact, Cache)
 
 
 class LocalArtifactStore:
-    """The artifact store of one attempt of a run. No folder is made before something is kept."""
+    """The artifact store for one attempt of a run. Directories are created on first use."""
 
-    def __init__(self, run_folder: Path, caches_folder: Path, cache_bytes_max: int = CACHE_BYTES_MAX) -> None:
-        self._own_folder = run_folder / "shelf"
-        self._shared_folder = caches_folder
+    def __init__(self, run_dir: Path, caches_dir: Path, cache_bytes_max: int = CACHE_BYTES_MAX) -> None:
+        self._own_folder = run_dir / "shelf"
+        self._shared_folder = caches_dir
         self._artifacts = self._own_folder / "artifacts.json"
-        self._caches = caches_folder / "caches.json"
+        self._caches = caches_dir / "caches.json"
         self._cache_bytes_max = cache_bytes_max
         self._taken: set[str] = set()
 
@@ -53,34 +53,36 @@ class LocalArtifactStore:
         return _blobs(self._shared_folder, shared=True)
 
     def artifacts(self) -> tuple[Artifact, ...]:
-        """The artifacts of the run."""
+        """Return the run's artifacts."""
         return tuple(_read(self._artifacts, Artifact))
 
     def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        """None: the artifacts of other runs go with their folders."""
+        """Return no artifacts: those of other local runs are not accessible."""
         return ()
 
     def is_taken(self, name: str) -> bool:
-        """Has this attempt kept one of that name? Those of earlier attempts are replaced by the jobs that run again."""
+        """Return whether this attempt has uploaded an artifact with this name. Those of earlier attempts can be
+        replaced.
+        """
         return name in self._taken
 
     def keep_artifact(self, artifact: Artifact) -> None:
-        """Adds one to the run, in the place of an earlier one of that name."""
-        others = [kept for kept in self.artifacts() if kept.name != artifact.name]
+        """Add an artifact, replacing any with the same name."""
+        others = [existing for existing in self.artifacts() if existing.name != artifact.name]
         _write(self._artifacts, [*others, artifact])
         self._taken.add(artifact.name)
 
     def drop_artifact(self, name: str) -> None:
-        """Takes an artifact out of the run, if there is one of that name."""
-        _write(self._artifacts, [kept for kept in self.artifacts() if kept.name != name])
+        """Remove an artifact if it exists."""
+        _write(self._artifacts, [existing for existing in self.artifacts() if existing.name != name])
         self._taken.discard(name)
 
     def caches(self) -> Iterable[Cache]:
-        """All caches of earlier runs and this one, newest first."""
+        """Return the caches of all runs, newest first."""
         return [cache for cache in reversed(_read(self._caches, Cache)) if self._shared.has(cache.blob)]
 
     def keep_cache(self, cache: Cache) -> None:
-        """Adds one, unless there is one of that key, version and scope; those not used for longest make room."""
+        """Add a cache unless one has the same key, version and scope. Evict the least recently used if needed."""
         if self._is_kept(cache):
             return
         if self._own.has(cache.blob):
@@ -90,27 +92,27 @@ class LocalArtifactStore:
             if not self._is_kept(cache):
                 caches = [*_read(self._caches, Cache), cache]
                 make_room(self._shared, caches, self._cache_bytes_max)
-                _write(self._caches, [each for each in caches if self._shared.has(each.blob)])
+                _write(self._caches, [entry for entry in caches if self._shared.has(entry.blob)])
 
     def _is_kept(self, cache: Cache) -> bool:
         return any(same_cache(cache, other) for other in self.caches())
 
     def put_file(self, path: Path) -> Cid:
-        """Stores a file's bytes with the run."""
+        """Store a file as a blob of this run."""
         return self._own.put_file(path)
 
     def path(self, artifact: Artifact) -> Path:
-        """The zip file of an artifact of the run."""
+        """Return the path of an artifact's zip file."""
         return self._own.path(artifact.blob)
 
     async def bring(self, blob: Cid) -> Path:
-        """The blob's file. Raises UserError if it is no longer here."""
+        """Return the path of a blob. Raise UserError if it no longer exists."""
         await trio.lowlevel.checkpoint()
         for blobs in (self._own, self._shared):
             if blobs.has(blob):
                 mark_used(blobs.path(blob))
                 return blobs.path(blob)
-        raise UserError(f"the blob {blob} is no longer here", "run the job that made it again")
+        raise UserError(f"blob {blob} no longer exists", "rerun the job that created it")
 
     @contextmanager
     def _locked(self) -> Generator[None]:
@@ -124,20 +126,20 @@ class LocalArtifactStore:
             os.close(file)
 
 
-def _blobs(folder: Path, shared: bool = False) -> "FileBlobs":
-    from coterie.store.blobs.file_blobs import FileBlobs  # most runs keep nothing
+def _blobs(directory: Path, shared: bool = False) -> "FileBlobs":
+    from coterie.store.blobs.file_blobs import FileBlobs  # imported lazily: most runs store nothing
 
-    return FileBlobs(folder / "blobs", BLOB_BYTES_MAX, shared=shared)
+    return FileBlobs(directory / "blobs", BLOB_BYTES_MAX, shared=shared)
 
 
 def _read(path: Path, kind: type[T]) -> list[T]:
-    """The entries of a list. What a newer version notes of them beside is passed over."""
+    """Read an index, ignoring fields added by newer versions."""
     try:
-        listed: list[dict[str, Any]] = json.loads(path.read_bytes())
+        entries: list[dict[str, Any]] = json.loads(path.read_bytes())
     except FileNotFoundError:
         return []
-    known = {field.name for field in fields(kind)}
-    return [kind(**{name: value for name, value in entry.items() if name in known}) for entry in listed]
+    field_names = {field.name for field in fields(kind)}
+    return [kind(**{name: value for name, value in entry.items() if name in field_names}) for entry in entries]
 
 
 def _write(path: Path, entries: Iterable[Artifact | Cache]) -> None:
@@ -145,14 +147,14 @@ def _write(path: Path, entries: Iterable[Artifact | Cache]) -> None:
     write_file_durably(path, json.dumps([asdict(entry) for entry in entries]).encode())
 
 
-def unpack_artifacts(run: KeptRun, state: Path, folder: Path) -> list[str]:
-    """Puts the files of each artifact into a folder of its name below `folder`, and returns the names."""
+def unpack_artifacts(run: KeptRun, state_dir: Path, directory: Path) -> list[str]:
+    """Extract each artifact into a subdirectory of `directory`, and return the artifact names."""
     from coterie.formats.artifact_file import artifact_folders, unpack_artifact
 
-    store = LocalArtifactStore(run.folder, state / "caches")
+    store = LocalArtifactStore(run.folder, state_dir / "caches")
     artifacts = store.artifacts()
-    folders = artifact_folders([artifact.name for artifact in artifacts], folder)
+    directories = artifact_folders([artifact.name for artifact in artifacts], directory)
     for artifact in artifacts:
-        with disk_errors(folder):
-            unpack_artifact(store.path(artifact), folders[artifact.name])
-    return [*folders]
+        with disk_errors(directory):
+            unpack_artifact(store.path(artifact), directories[artifact.name])
+    return [*directories]

@@ -1,4 +1,4 @@
-"""Runs a prepared workflow to its end, or until the user has had enough of it."""
+"""Executes a prepared workflow until it finishes or the user interrupts it."""
 
 import fcntl
 import os
@@ -38,37 +38,38 @@ from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
 
 GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
-"""The pauses of GitHub's runner: nobody waits for this process but the user, who can end it at once."""
+"""The grace periods of GitHub's runner. Only the user waits for them, and can cut them short with Ctrl-C."""
 _REMOVE: Final = """
 import sys
 from pathlib import Path
 from coterie.sandbox.untrusted_files import remove_tree
-for folder in sys.argv[1:]:
-    remove_tree(Path(folder))
+for directory in sys.argv[1:]:
+    remove_tree(Path(directory))
 """
 CHECKOUT: Final = "actions/checkout@v4"
 
 
 class Ending(NamedTuple):
-    """The status of a run, and whether the user ended it early."""
+    """The final status of a run, and whether the user interrupted it."""
 
     status: Status
     interrupted: bool
 
 
-def perform(prepared: Prepared, run: KeptRun, show: Show, jobs_max: int | None, say: Callable[[str], None]) -> Ending:
-    """Runs all jobs that have not succeeded yet, one a CPU at a time. Ctrl-C once cancels the run, twice kills it.
+def perform(
+    prepared: Prepared, run: KeptRun, reporter: Show, jobs_max: int | None, on_warning: Callable[[str], None]
+) -> Ending:
+    """Run all jobs that have not succeeded yet, by default one per CPU. One Ctrl-C cancels the run; a second kills it.
 
-    `say` hears what is left out of the source tree.
-
-    Raises DiskFailed, and KeyboardInterrupt where it was killed.
+    `on_warning` is called for each file excluded from the source tree. Raise DiskFailed on a disk error, and
+    KeyboardInterrupt if the run was killed.
     """
     settings = _settings(prepared, run, jobs_max or os.cpu_count() or 1)
     labels = Labels(run.request.labels, settings.containers, run.request.as_act)
-    trial = KeptTrial(prepared.state / "isolation-trial")
+    probe_cache = KeptTrial(prepared.state / "isolation-trial")
     with work_place(prepared.state / "local-work") as work:
-        jobs = JobRunner(work, settings, leaves_large=True, trial=trial)
-        machine = trio.run(_perform, prepared, run, show, jobs, labels, say)
+        jobs = JobRunner(work, settings, leaves_large=True, trial=probe_cache)
+        machine = trio.run(_perform, prepared, run, reporter, jobs, labels, on_warning)
     status = _status(machine, labels)
     run.end(status)
     if not machine.over:
@@ -84,10 +85,10 @@ def _settings(prepared: Prepared, run: KeptRun, jobs_max: int) -> RunnerSettings
 
 
 async def _perform(
-    prepared: Prepared, run: KeptRun, show: Show, jobs: JobRunner, labels: Labels, say: Callable[[str], None]
+    prepared: Prepared, run: KeptRun, reporter: Show, jobs: JobRunner, labels: Labels, on_warning: Callable[[str], None]
 ) -> RunMachine:
-    work = run_work(prepared, run, _source(prepared, run, say), labels)
-    running = WorkflowRun(work, jobs, Recorder(run, show, unix_ms))
+    work = run_work(prepared, run, _source(prepared, run, on_warning), labels)
+    running = WorkflowRun(work, jobs, Recorder(run, reporter, unix_ms))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_obey_signals, running, nursery.cancel_scope)
         await running.run()
@@ -98,32 +99,32 @@ async def _perform(
 
 
 def _status(machine: RunMachine, labels: Labels) -> Status:
-    """The status of the run: a failure too if a job asked for labels that nobody serves here."""
+    """Return the run's status. It is a failure if a job needs labels that this machine does not have."""
     status = machine.status() if machine.over else "cancelled"
     if status != "cancelled" or machine.top.cancelled is not None:
         return status
-    unserved = not labels.as_act and any(labels.refusal(job.planned) for job in machine.jobs())
-    return "failure" if unserved else status
+    has_unmatched_labels = not labels.as_act and any(labels.refusal(job.planned) for job in machine.jobs())
+    return "failure" if has_unmatched_labels else status
 
 
-async def _obey_signals(run: WorkflowRun, everything: trio.CancelScope) -> None:
+async def _obey_signals(run: WorkflowRun, cancel_scope: trio.CancelScope) -> None:
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         count = 0
         async for _ in signals:
             count += 1
             if count > 1:
-                everything.cancel()
+                cancel_scope.cancel()
                 return
-            run.cancel("you cancelled it")
+            run.cancel("cancelled by the user")
 
 
 def run_work(prepared: Prepared, run: KeptRun, source: Path | None, labels: Labels) -> RunWork:
-    """Describes the run for `WorkflowRun`."""
+    """Build the input of `WorkflowRun`."""
     request = run.request
-    kept = KeptOutcomes(run)
+    reusable = KeptOutcomes(run)
 
-    def known(job: MatrixJob) -> JobOutcome | None:
-        if job.planned.call is None and (outcome := kept.of(job)) is not None:
+    def find_known_outcome(job: MatrixJob) -> JobOutcome | None:
+        if job.planned.call is None and (outcome := reusable.of(job)) is not None:
             return outcome
         return labels.outcome(job.planned)
 
@@ -133,69 +134,71 @@ def run_work(prepared: Prepared, run: KeptRun, source: Path | None, labels: Labe
         workflow=prepared.workflow,
         source=source,
         store=LocalArtifactStore(run.folder, prepared.state / "caches"),
-        known=known,
+        known=find_known_outcome,
         chosen=lambda job: _chosen(job, request.matrix),
         adapt=lambda job: _adapted(job, request.env, request.checked_out),
     )
 
 
-def _source(prepared: Prepared, run: KeptRun, say: Callable[[str], None]) -> Path | None:
-    """The source tree as it lies now, with its history, where any step may ask for it."""
+def _source(prepared: Prepared, run: KeptRun, on_warning: Callable[[str], None]) -> Path | None:
+    """Archive the working tree and its history, or return None if no step can need it."""
     workflows = prepared.workflow.submission.files.values()
     if not run.request.checked_out and not any("uses:" in text for text in workflows):
         return None
     from coterie.source.tree import pack_for_run
 
     tar, tree = run.folder / "source.tar", Path(run.request.tree)
-    tar.unlink(missing_ok=True)  # of an earlier attempt
+    tar.unlink(missing_ok=True)  # left by an earlier attempt
     for name in pack_for_run(tree, tar, "\n".join(workflows), for_others=False):
-        say(f"left out of the source tree: {name}")
+        on_warning(f"excluded from the source tree: {name}")
     return tar
 
 
 def _chosen(job: PlannedJob, matrix: Mapping[str, tuple[str, ...]]) -> bool:
-    """Has the job one of the values that were asked for, of every key that it has?"""
+    """Return whether the job has a requested value for each --matrix key in its matrix."""
     values = {key.lower(): to_text(value) for key, value in job.matrix.items()}
     return all(values[key.lower()] in allowed for key, allowed in matrix.items() if key.lower() in values)
 
 
 def _adapted(job: PlannedJob, env: Mapping[str, str], checked_out: bool) -> PlannedJob:
-    given = {name: value.replace("${{", "${{ '${{' }}") for name, value in env.items()}
+    escaped_env = {name: value.replace("${{", "${{ '${{' }}") for name, value in env.items()}
     steps = job.steps
     if checked_out:
         steps = (Step("__source_tree", Position(0, 0), name="Source tree", uses=CHECKOUT), *steps)
-    return replace(job, env={**job.env, **given}, steps=steps)
+    return replace(job, env={**job.env, **escaped_env}, steps=steps)
 
 
 @contextmanager
-def work_place(top: Path) -> Generator[Path]:
-    """The first folder below `top` that no other run has now, without what a killed one left. Raises DiskFailed."""
-    with disk_errors(top):
-        top.mkdir(parents=True, exist_ok=True, mode=0o700)
-        place, lock = next(found for number in count(1) if (found := _take(top / str(number))) is not None)
+def work_place(parent_dir: Path) -> Generator[Path]:
+    """Lock the first unused directory under `parent_dir`, and clear leftovers. Raise DiskFailed on a disk error."""
+    with disk_errors(parent_dir):
+        parent_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        work_dir, lock = next(
+            acquired for number in count(1) if (acquired := _take(parent_dir / str(number))) is not None
+        )
     try:
-        if place.exists():
-            remove_tree(place)
-        yield place
+        if work_dir.exists():
+            remove_tree(work_dir)
+        yield work_dir
     finally:
-        if (place / REMOVED).exists():
-            _remove_behind(place / REMOVED, top)
+        if (work_dir / REMOVED).exists():
+            _remove_behind(work_dir / REMOVED, parent_dir)
         os.close(lock)
 
 
-def _remove_behind(folder: Path, top: Path) -> None:
-    """Has another process remove large workspaces, and what such processes left that were killed: nobody waits."""
-    folder.rename(Path(mkdtemp(prefix=f"{REMOVED}-", dir=top)) / folder.name)
-    nowhere = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
-    command = [sys.executable, "-I", "-c", _REMOVE, *map(str, top.glob(f"{REMOVED}-*"))]
-    os.posix_spawn(sys.executable, command, os.environ, file_actions=nowhere, setsid=True)
+def _remove_behind(directory: Path, parent_dir: Path) -> None:
+    """Delete large workspaces in a detached process, along with those left by interrupted cleanups."""
+    directory.rename(Path(mkdtemp(prefix=f"{REMOVED}-", dir=parent_dir)) / directory.name)
+    null_stdio = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
+    command = [sys.executable, "-I", "-c", _REMOVE, *map(str, parent_dir.glob(f"{REMOVED}-*"))]
+    os.posix_spawn(sys.executable, command, os.environ, file_actions=null_stdio, setsid=True)
 
 
-def _take(place: Path) -> tuple[Path, int] | None:
-    lock = os.open(place.with_suffix(".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+def _take(work_dir: Path) -> tuple[Path, int] | None:
+    lock = os.open(work_dir.with_suffix(".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(lock)
         return None
-    return place, lock
+    return work_dir, lock

@@ -1,4 +1,4 @@
-"""Prepares what the user asks for as a run that can begin: plans the file, and finds all that it calls."""
+"""Prepares a local run: plans the workflow and resolves the workflows that it calls."""
 
 import json
 import tempfile
@@ -31,20 +31,20 @@ from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, matches
 
 
 class NotInWorkflow(UserError):
-    """The workflow lacks what the user asks for: with several of them, another one is meant."""
+    """The workflow does not match the user's selection. If there are several workflows, another one may match."""
 
 
 class NotTriggered(NotInWorkflow):
-    """The event does not start the workflow."""
+    """The event does not trigger the workflow."""
 
     code = "not-triggered"
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A run that can begin. `state` is the folder where all runs keep what they share.
+    """A run that is ready to start. `state_dir` holds the data shared by all local runs.
 
-    `untriggered` says why a filter of the workflow would keep the event from starting it; empty where none would.
+    `filter_reason` explains why the workflow's filters would reject the event, and is empty if they accept it.
     """
 
     workflow: WorkflowInstance
@@ -54,26 +54,30 @@ class Prepared:
 
 
 def prepare(
-    request: RunRequest, git: Mapping[str, str], secrets: Mapping[str, str], state: Path, say: Callable[[str], None]
+    request: RunRequest,
+    git: Mapping[str, str],
+    secrets: Mapping[str, str],
+    state_dir: Path,
+    on_progress: Callable[[str], None],
 ) -> Prepared:
-    """Plans the workflow. `git` is what is known of the tree; `say` hears what is fetched.
+    """Plan the workflow. `git` holds the tree's Git metadata, and `on_progress` is called for each download.
 
-    Raises UserError, and InvalidWorkflow with every problem.
+    Raise InvalidWorkflow with all validation errors, or UserError for other failures.
     """
     configured = standalone_settings().actions
     sources = replace(
         configured,
-        overrides={**configured.overrides, **{name: Path(folder) for name, folder in request.actions.items()}},
+        overrides={**configured.overrides, **{name: Path(directory) for name, directory in request.actions.items()}},
         mirrors=Path(request.action_mirrors) if request.action_mirrors else configured.mirrors,
-        cache=configured.cache or state / "actions",
+        cache=configured.cache or state_dir / "actions",
     )
-    with tempfile.TemporaryDirectory(prefix="coterie-") as aside:
-        workflow = trio.run(_workflow, request, git, secrets, sources, Path(aside), say)
-    return Prepared(workflow, sources, state, _untriggered(workflow.submission, request))
+    with tempfile.TemporaryDirectory(prefix="coterie-") as temp_dir:
+        workflow = trio.run(_workflow, request, git, secrets, sources, Path(temp_dir), on_progress)
+    return Prepared(workflow, sources, state_dir, _untriggered(workflow.submission, request))
 
 
 def _untriggered(submission: Submission, request: RunRequest) -> str:
-    """The reason for which a filter keeps the event from starting the workflow, as far as enough is known."""
+    """Return why the workflow's filters would reject the event, or "" if they accept it or cannot be evaluated."""
     payload, event = submission.payload, submission.event
     if event != "push" and not (event.startswith("pull_request") and "pull_request" in payload):
         return ""
@@ -85,7 +89,7 @@ def _untriggered(submission: Submission, request: RunRequest) -> str:
 
 
 def _changed_paths(submission: Submission, request: RunRequest) -> list[str] | None:
-    """The paths that the event touches. Where no payload is given, files count that are not committed, too."""
+    """Return the paths that the event changes. Without an explicit payload, include uncommitted changes."""
     tree = Path(request.tree)
     committed = changed_paths(tree, submission.event, submission.payload) if submission.git.get("sha") else None
     if committed is None or request.payload:
@@ -98,15 +102,18 @@ async def _workflow(
     git: Mapping[str, str],
     secrets: Mapping[str, str],
     sources: ActionSources,
-    aside: Path,
-    say: Callable[[str], None],
+    temp_dir: Path,
+    on_progress: Callable[[str], None],
 ) -> WorkflowInstance:
     file, tree = Path(request.file), Path(request.tree)
     name = file.relative_to(tree).as_posix() if file.is_relative_to(tree) else file.name
     text = workflow_text(file)
     if request.event is not None:
-        _require_event(request.event, text, name)  # what is wrong with a file that is not meant does not matter
-    files = {name: text, **await called_files(text, partial(text_in, tree), sources, aside, say, unreachable_call)}
+        _require_event(request.event, text, name)  # checked first, so that errors in unselected files are ignored
+    files = {
+        name: text,
+        **await called_files(text, partial(text_in, tree), sources, temp_dir, on_progress, unreachable_call),
+    }
     workflow, reading, needs = read_workflow(name, text, files)
     event = request.event or usual_event([trigger.event for trigger in workflow.triggers], bool(request.inputs))
     payload = {**_due(event, workflow), **cast(Mapping[str, Json], request.payload)}
@@ -114,13 +121,13 @@ async def _workflow(
         payload = push_payload(tree, files.values())
     payload = pull_request_payload(event, payload, git, workflow.triggers)
     facts = git_of(event, payload, {**git, **({"actor": request.actor} if request.actor else {})})
-    known: dict[str, Json] = {"github": known_github(event, payload, facts), "vars": dict(request.variables)}
-    inputs = _inputs(request, event, workflow, known)
+    contexts: dict[str, Json] = {"github": known_github(event, payload, facts), "vars": dict(request.variables)}
+    inputs = _inputs(request, event, workflow, contexts)
     if request.as_act and request.inputs:
         payload = {**payload, "inputs": {**request.inputs, **input_texts(inputs)}}
     payload = complete_payload(event, payload, facts, name, inputs)
     github = {"workflow": workflow.name or name, **known_github(event, payload, facts)}
-    plan = plan_jobs(name, workflow, reading, needs, {**known, "github": github, "inputs": inputs})
+    plan = plan_jobs(name, workflow, reading, needs, {**contexts, "github": github, "inputs": inputs})
     variables = {"": dict(request.variables)}
     submission = Submission(plan, event, payload, inputs, facts, files, variables)
     if request.jobs:
@@ -131,81 +138,87 @@ async def _workflow(
 
 
 def _require_event(event: str, text: str, name: str) -> None:
-    """Raises NotTriggered where the workflow can be read, and does not listen to the event."""
+    """Raise NotTriggered if the workflow can be parsed and has no trigger for the event."""
     workflow, _ = parse_workflow_untrusted(text)
     events = [trigger.event for trigger in workflow.triggers] if workflow is not None else []
     if events and event not in events:
         raise NotTriggered(
-            f"it does not listen to {event}; {name} listens to {', '.join(events)}", f"run it with --event {events[0]}"
+            f"not triggered by {event}; {name} is triggered by {', '.join(events)}", f"run it with --event {events[0]}"
         )
 
 
 def _due(event: str, workflow: WorkflowFile) -> dict[str, Json]:
-    """The `github.event` of a schedule: its first time, as the file writes it."""
-    times = [cron for trigger in workflow.triggers for cron, _ in trigger.schedules]
-    return {"schedule": times[0]} if event == "schedule" and times else {}
+    """Return `github.event` for a schedule event, using the workflow's first cron expression."""
+    crons = [cron for trigger in workflow.triggers for cron, _ in trigger.schedules]
+    return {"schedule": crons[0]} if event == "schedule" and crons else {}
 
 
-def _inputs(request: RunRequest, event: str, workflow: WorkflowFile, known: Mapping[str, Json]) -> dict[str, Json]:
-    """The typed inputs, from the payload and the command line."""
-    inside = request.payload.get("inputs")
-    given: dict[str, Json] = {**(cast(dict[str, Json], inside) if isinstance(inside, dict) else {}), **request.inputs}
+def _inputs(request: RunRequest, event: str, workflow: WorkflowFile, contexts: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the typed inputs from the payload and the command line."""
+    payload_inputs = request.payload.get("inputs")
+    supplied: dict[str, Json] = {
+        **(cast(dict[str, Json], payload_inputs) if isinstance(payload_inputs, dict) else {}),
+        **request.inputs,
+    }
     if request.as_act:
         declared = {fold(name) for name in (workflow.interface.inputs if event == CALL else workflow.inputs)}
-        given = {name: value for name, value in given.items() if fold(name) in declared}
+        supplied = {name: value for name, value in supplied.items() if fold(name) in declared}
     match event:
         case "workflow_dispatch":
-            texts = {name: to_text(value) for name, value in given.items()}
-            return typed_inputs(workflow.inputs, texts, require=not request.as_act)
+            strings = {name: to_text(value) for name, value in supplied.items()}
+            return typed_inputs(workflow.inputs, strings, require=not request.as_act)
         case "workflow_call":
-            return called_inputs(workflow.interface.inputs, given, known, typed=False)
+            return called_inputs(workflow.interface.inputs, supplied, contexts, typed=False)
         case _ if request.inputs and not request.as_act:
-            raise UserError(f"the event {event} takes no inputs", f"add --event {DISPATCH}")
+            raise UserError(f"the {event} event does not accept inputs", f"add --event {DISPATCH}")
         case _:
             return {}
 
 
-def _keys(wanted: tuple[str, ...], submission: Submission) -> frozenset[str]:
-    """The jobs that --job names, as the file writes them. Raises UserError."""
+def _keys(requested: tuple[str, ...], submission: Submission) -> frozenset[str]:
+    """Return the job keys that --job selects, as spelled in the file. Raise UserError for an unknown job."""
     keys = {fold(job.job): job.job for job in submission.plan.jobs}
-    for name in wanted:
+    for name in requested:
         if fold(name) not in keys:
             raise UserError(f"{submission.plan.file} has no job {name!r}", names_like(name, tuple(keys.values())))
-    return frozenset(keys[fold(name)] for name in wanted)
+    return frozenset(keys[fold(name)] for name in requested)
 
 
-def _check_matrix(wanted: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
-    """Raises NotInWorkflow where --matrix names what no cell has, so far as the cells are known before the run."""
+def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
+    """Raise NotInWorkflow if --matrix matches no combination. Skipped if a matrix is only known at run time."""
     if any(job.deferred for job in jobs):
         return
-    for key, values in wanted.items():
-        there = {to_text(value) for job in jobs for name, value in job.matrix.items() if fold(name) == fold(key)}
-        if not there:
+    for key, values in requested.items():
+        available = {to_text(value) for job in jobs for name, value in job.matrix.items() if fold(name) == fold(key)}
+        if not available:
             keys = ", ".join({name: None for job in jobs for name in job.matrix}) or "none"
-            raise NotInWorkflow(f"no matrix has a key {key!r}", f"the keys are: {keys}")
-        if there.isdisjoint(values):
+            raise NotInWorkflow(f"no matrix has the key {key!r}", f"the keys are: {keys}")
+        if available.isdisjoint(values):
             raise NotInWorkflow(
-                f"no matrix has {key}: {' or '.join(values)}", f"its values are {', '.join(sorted(there))}"
+                f"no matrix has {key}: {' or '.join(values)}", f"its values are {', '.join(sorted(available))}"
             )
 
 
-def unreachable_call(name: str, why: str, callers: Mapping[str, str]) -> str:
-    """Its text, which takes whatever the `callers` give it: texts of workflows by the names they are called by."""
+def unreachable_call(name: str, reason: str, callers: Mapping[str, str]) -> str:
+    """Return a stub for a reusable workflow that could not be fetched. Its only job fails with `reason`.
+
+    The stub accepts all inputs and secrets that `callers` pass to it. `callers` maps workflow names to their text.
+    """
     inputs: set[str] = set()
     secrets: set[str] = set()
-    for within, text in callers.items():
+    for caller, text in callers.items():
         workflow, _ = parse_workflow_untrusted(text)
         for call in [job.call for job in workflow.jobs if job.call] if workflow else []:
-            if resolved(call.uses, within) == name:
+            if resolved(call.uses, caller) == name:
                 inputs.update(call.with_)
                 secrets.update(call.secrets or ())
-    step = {"name": "Fetch the workflow", "env": {"WHY": why}, "run": 'echo "::error::$WHY"; exit 1'}
-    takes: dict[str, dict[str, dict[str, str]]] = {
-        "inputs": {each: {"type": "string"} for each in inputs},
-        "secrets": {each: {} for each in secrets},
+    step = {"name": "Fetch the workflow", "env": {"WHY": reason}, "run": 'echo "::error::$WHY"; exit 1'}
+    interface: dict[str, dict[str, dict[str, str]]] = {
+        "inputs": {key: {"type": "string"} for key in inputs},
+        "secrets": {key: {} for key in secrets},
     }
     document = {
-        "on": {CALL: takes},
+        "on": {CALL: interface},
         "jobs": {"unreachable": {"runs-on": "ubuntu-latest", "steps": [step]}},
     }
     return json.dumps(document)

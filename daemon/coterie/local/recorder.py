@@ -1,4 +1,4 @@
-"""Keeps what happens in a run, and tells whoever shows it (`workflow_run.Follower`)."""
+"""A run observer that saves a local run's progress and forwards it to a reporter."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,35 +14,35 @@ from coterie.system.disk import disk_errors
 
 
 class Show(Protocol):
-    """Shows a run while it goes on. Jobs are named by their ids."""
+    """Displays a run's progress. Jobs are identified by ID."""
 
     def job_began(self, job: str) -> None:
-        """A job began."""
+        """Report that a job has started."""
         ...
 
     def step_began(self, job: str, title: str, depth: int) -> None:
-        """A step began; its output follows. `depth` counts the composite actions around it."""
+        """Report that a step has started. `depth` is the number of enclosing composite actions."""
         ...
 
     def line(self, job: str, text: str) -> None:
-        """A line of a job's log, without secrets."""
+        """Report a log line, with secrets masked."""
         ...
 
     def step_ended(self, job: str, end: StepEnd) -> None:
-        """A step ended, or was skipped."""
+        """Report that a step has finished or was skipped."""
         ...
 
     def job_ended(self, job: KeptJob) -> None:
-        """A job is over: also one that never began."""
+        """Report that a job has finished, even if it never started."""
         ...
 
 
 class Recorder:
-    """Follows one attempt of a run; `wall_ms` gives Unix milliseconds."""
+    """Records one attempt of a run. `wall_ms` returns Unix time in milliseconds."""
 
-    def __init__(self, run: KeptRun, show: Show, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, run: KeptRun, reporter: Show, wall_ms: Callable[[], int]) -> None:
         self._run = run
-        self._show = show
+        self._show = reporter
         self._wall_ms = wall_ms
         self._logs: dict[MatrixJob, _JobLog] = {}
         self._began_ms: dict[MatrixJob, int] = {}
@@ -50,7 +50,7 @@ class Recorder:
         self._folder = run.folder / LOGS
 
     def began(self, job: MatrixJob) -> None:
-        """Opens the job's log. Raises DiskFailed."""
+        """Open the job's log and record its start. Raise DiskFailed on a disk error."""
         self._began_ms[job] = self._wall_ms()
         self._steps[job] = []
         log = self._logs[job] = self._open(job)
@@ -58,27 +58,27 @@ class Recorder:
         self._show.job_began(job.id)
 
     def log(self, job: MatrixJob) -> LogWriter:
-        """Opens the log of a job."""
+        """Return the job's log writer."""
         return self._logs[job]
 
     def step_began(self, job: MatrixJob, title: str, depth: int) -> None:
-        """Tells it."""
+        """Report that a step has started."""
         self._show.step_began(job.id, title, depth)
 
     def step_ended(self, job: MatrixJob, end: StepEnd) -> None:
-        """Keeps it, and tells it."""
+        """Record and report a step's result."""
         self._steps[job].append(end)
         self._show.step_ended(job.id, end)
 
     def settled(self, job: MatrixJob) -> None:
-        """Keeps how the job ended, unless it did so in an earlier attempt. Raises DiskFailed."""
+        """Record and report a job's result, unless it is reused from an earlier attempt. May raise DiskFailed."""
         log, outcome = self._logs.pop(job, None), job.outcome
         if log is not None:
             log.close()
-        kept = self._run.jobs.get(job.id)
-        if kept is None or kept.status != "success" or log is not None:
+        result = self._run.jobs.get(job.id)
+        if result is None or result.status != "success" or log is not None:
             seconds = (self._wall_ms() - self._began_ms[job]) / 1000 if log is not None else 0.0
-            kept = KeptJob(
+            result = KeptJob(
                 id=job.id,
                 name=job.name,
                 status=outcome.status,
@@ -90,8 +90,8 @@ class Recorder:
                 log=None if log is None else log.name,
                 steps=self._steps.pop(job, []),
             )
-            self._run.job_ended(kept)
-        self._show.job_ended(kept)
+            self._run.job_ended(result)
+        self._show.job_ended(result)
 
     def _open(self, job: MatrixJob) -> "_JobLog":
         name = f"{self._run.attempt}-{len(self._began_ms)}.log"
@@ -102,21 +102,21 @@ class Recorder:
 
 
 class _JobLog:
-    """The log of one job, in its file and before our eyes."""
+    """A job's log, written to its file and to the reporter."""
 
-    def __init__(self, path: Path, file: LogFile, show: Callable[[str], None]) -> None:
+    def __init__(self, path: Path, file: LogFile, on_line: Callable[[str], None]) -> None:
         self.name = path.name
         self._path = path
         self._file = file
-        self._show = show
+        self._show = on_line
 
     def line(self, text: str) -> None:
-        """Adds a line with the present time."""
+        """Append a timestamped line."""
         self._file.line(text)
         for part in text.split("\n"):
             self._show(part)
 
     def close(self) -> None:
-        """Raises DiskFailed where a line could not be written."""
+        """Close the file. Raise DiskFailed if any line could not be written."""
         with disk_errors(self._path):
             self._file.close()

@@ -1,4 +1,4 @@
-"""The options of one `coterie workflow run`, in a form that can be kept for `--resume`."""
+"""The options of `coterie workflow run`, in a form that can be saved for `--resume`."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields
@@ -7,14 +7,17 @@ from typing import Any, Literal, cast
 
 @dataclass(frozen=True, slots=True)
 class RunRequest:
-    """One run of one file. Paths are absolute texts.
+    """A request to run one workflow file. Paths are absolute. The field names are keys in `run.jsonl`.
 
-    `tree` is the source tree that `actions/checkout` gives, and with `checked_out` every job finds it in place.
-    `matrix` maps a key to the values of it that run. `env` counts more than what the workflow sets itself. `secrets`
-    are their names alone. `labels` are served beside those that this machine has anyway, `actions` maps
-    `owner/repo@ref` to a folder; `action_mirrors` is a folder of git repositories, as owner/repo or owner/repo.git.
-    `git` counts more than what git tells of the tree. `as_act`: what cannot run here is skipped, and inputs and matrix
-    values that the workflow does not know are ignored.
+    - `tree`: the source tree for `actions/checkout`. With `checked_out`, every job starts with it checked out.
+    - `matrix`: the values to run for each matrix key.
+    - `env`: variables that override those in the workflow.
+    - `secrets`: secret names only, never values.
+    - `labels`: labels in addition to this machine's own.
+    - `actions`: a local directory for each `owner/repo@ref`.
+    - `action_mirrors`: a directory of Git repositories, laid out as owner/repo or owner/repo.git.
+    - `git`: overrides for the tree's Git metadata.
+    - `as_act`: behave like act: skip jobs that cannot run here, and ignore unknown inputs and matrix values.
     """
 
     file: str
@@ -38,14 +41,13 @@ class RunRequest:
 
 
 def request_to_json(request: RunRequest) -> dict[str, Any]:
-    """The request as JSON knows it."""
     return asdict(request)
 
 
 def request_from_json(document: Mapping[str, Any]) -> RunRequest:
-    """The request again. Raises KeyError or TypeError where the document is not of this version."""
-    known = {each.name for each in fields(RunRequest)}
-    values = {name: value for name, value in document.items() if name in known}
+    """Parse a saved request. Raise KeyError or TypeError if it is from an incompatible version."""
+    field_names = {request_field.name for request_field in fields(RunRequest)}
+    values = {name: value for name, value in document.items() if name in field_names}
     for name in ("jobs", "secrets", "labels"):
         values[name] = tuple(values[name])
     matrix = cast(dict[str, list[str]], values["matrix"])

@@ -7,7 +7,7 @@ from coterie_protocols.results import with_dependents
 
 
 class KeptOutcomes:
-    """The outcomes that the attempt which is about to begin takes over."""
+    """The job outcomes from earlier attempts that the next attempt reuses."""
 
     def __init__(self, run: KeptRun) -> None:
         self._jobs = list(run.jobs.values())
@@ -17,40 +17,41 @@ class KeptOutcomes:
         self._stale: dict[str, set[str]] = {}
 
     def of(self, job: MatrixJob) -> JobOutcome | None:
-        """The outcome of a job that need not run again; None for one that must."""
+        """Return a job's reusable outcome, or None if the job must run again."""
         return None if any(map(self._is_stale, (job, *job.callers()))) else self._succeeded.get(job.id)
 
     def has_all_of(self, workflow: WorkflowInstance, key: str) -> bool:
-        """Is everything kept of a job, whatever its matrix?"""
+        """Return whether all matrix combinations of a job can be reused."""
         return key not in self._stale_in(workflow) and self._is_done(workflow, key)
 
     def _is_stale(self, job: MatrixJob) -> bool:
         return job.planned.job in self._stale_in(job.workflow)
 
     def _stale_in(self, workflow: WorkflowInstance) -> set[str]:
-        """The jobs of a workflow whose needs run again, or ran after them."""
+        """Return the jobs with a dependency that will run again, or that ran more recently than they did."""
         if workflow.prefix not in self._stale:
-            after = [
+            directly_stale = [
                 dependent
                 for key, dependents in workflow.dependents.items()
                 for dependent in dependents
                 if not self._is_done(workflow, key) or self._ran_later(workflow, key, dependent)
             ]
-            self._stale[workflow.prefix] = with_dependents(after, lambda key: workflow.dependents.get(key, ()))
+            self._stale[workflow.prefix] = with_dependents(directly_stale, lambda key: workflow.dependents.get(key, ()))
         return self._stale[workflow.prefix]
 
     def _is_done(self, workflow: WorkflowInstance, key: str) -> bool:
-        ended = self._ended(workflow, key)
-        return bool(ended) and all(job.status in ("success", "skipped") for job in ended)
+        results = self._ended(workflow, key)
+        return bool(results) and all(job.status in ("success", "skipped") for job in results)
 
     def _ran_later(self, workflow: WorkflowInstance, key: str, dependent: str) -> bool:
-        """Did a job run again, and the attempt end before what depends on it did too?"""
-        first, second = (
-            [job.attempt for job in self._ended(workflow, each) if job.status == "success"] for each in (key, dependent)
+        """Return whether a job was rerun in an attempt that ended before its dependent was rerun."""
+        dependency_attempts, dependent_attempts = (
+            [job.attempt for job in self._ended(workflow, job_key) if job.status == "success"]
+            for job_key in (key, dependent)
         )
-        return bool(first and second) and max(first) > min(second)
+        return bool(dependency_attempts and dependent_attempts) and max(dependency_attempts) > min(dependent_attempts)
 
     def _ended(self, workflow: WorkflowInstance, key: str) -> list[KeptJob]:
-        """The jobs of a matrix, and the jobs of the workflow that it calls: their ids begin with its key."""
-        own = workflow.prefix + key
-        return [job for job in self._jobs if job.id == own or job.id.startswith(f"{own} ")]
+        """Return the results of a job, its matrix jobs and its called workflow's jobs. Their IDs start with its key."""
+        job_id = workflow.prefix + key
+        return [job for job in self._jobs if job.id == job_id or job.id.startswith(f"{job_id} ")]

@@ -1,4 +1,4 @@
-"""Chooses what a run without a daemon finds: the settings that a daemon of this user would have, and the labels."""
+"""The settings and labels for local runs. They match what this user's daemon would use."""
 
 import os
 import platform
@@ -29,9 +29,9 @@ _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name i
 
 
 def standalone_settings() -> RunnerSettings:
-    """The runner's settings. Raises UserError for settings that are wrong.
+    """Return the runner's settings. Raise UserError if they are invalid.
 
-    Settings are read only where there are any: to read them takes longer than many a job.
+    Settings are loaded only if any are configured, because loading takes longer than many jobs do.
     """
     if _has_settings(os.environ):
         from coterie.app.runner_settings import runner_settings
@@ -54,69 +54,75 @@ def _has_settings(environ: Mapping[str, str]) -> bool:
 
 
 _HOSTED: Final = {"linux": "ubuntu-", "darwin": "macos-"}
-"""GitHub's own runners, by what this machine is: it stands in for every version of them with its processor."""
+"""Label prefixes of GitHub-hosted runners by OS. This machine matches every version with its CPU architecture."""
 
 
 class Labels:
-    """The labels that are served: what the machine is, what it stands in for, those that were given, and `containers`
-    where there is an engine of that choice. It is asked when a job needs it. With `as_act` one given label is enough.
+    """The labels that this machine matches in a local run.
+
+    These are its own labels, the GitHub-hosted labels that it emulates, extra labels from the command line, and
+    `containers` if an engine is available. The engine is detected on first use. With `as_act`, a job only has to match
+    one of the extra labels.
     """
 
-    def __init__(self, given: Iterable[str], containers: Choice, as_act: bool = False) -> None:
+    def __init__(self, extra: Iterable[str], containers: Choice, as_act: bool = False) -> None:
         self.as_act = as_act
         self.own = own_labels()
-        self.given = tuple(label.lower() for label in given)
+        self.given = tuple(label.lower() for label in extra)
         self._hosted = _HOSTED.get(platform.system().lower(), "")
         self._containers: Choice = containers
 
     @cached_property
     def _engine(self) -> tuple[str, str]:
-        """Its name, or why there is none."""
+        """The container engine's name and an error message, one of which is empty."""
         try:
             return str(find_engine(self._containers)), ""
         except NoEngine as error:
             return "", str(error)
 
     def outcome(self, job: PlannedJob) -> JobOutcome | None:
-        """The outcome of a job that cannot run here; None for one that can.
+        """Return the outcome of a job that cannot run here, or None if it can run.
 
-        On GitHub it waits for a runner until it is cancelled, so that what needs it does not run either; act skips it.
+        On GitHub such a job waits until it is cancelled, so its dependents do not run either. act skips it.
         """
-        refusal = self.refusal(job)
-        if not refusal:
+        reason = self.refusal(job)
+        if not reason:
             return None
         if not self.as_act:
-            return JobOutcome("cancelled", refusal)
-        return JobOutcome("failure" if CONTAINERS_LABEL in self._lacking(job) else "skipped", refusal)
+            return JobOutcome("cancelled", reason)
+        return JobOutcome("failure" if CONTAINERS_LABEL in self._lacking(job) else "skipped", reason)
 
     def refusal(self, job: PlannedJob) -> str:
-        """The reason why the job cannot run here, and what to do about it; empty where all its labels are served."""
-        lacking = self._lacking(job)
-        if not lacking:
+        """Return why the job cannot run here and how to fix that, or "" if all its labels match."""
+        missing = self._lacking(job)
+        if not missing:
             return ""
-        if CONTAINERS_LABEL in lacking:
-            return f"it needs containers, and this machine has no engine ({self._engine[1]}); {INSTALL_HINT}"
+        if CONTAINERS_LABEL in missing:
+            return f"the job needs a container engine, but none is available ({self._engine[1]}); {INSTALL_HINT}"
         if self.as_act:
-            return f"{', '.join(lacking)} is not served here; -P {lacking[0]}=-self-hosted runs it"
-        asked = " ".join(f"--label {label}" for label in lacking)
-        choice = "--matrix" if job.matrix else "--job"
+            return f"this machine does not match {', '.join(missing)}; run it anyway with -P {missing[0]}=-self-hosted"
+        label_options = " ".join(f"--label {label}" for label in missing)
+        filter_option = "--matrix" if job.matrix else "--job"
         return (
-            f"this machine does not serve {', '.join(lacking)}; run it all the same by {asked}, or others by {choice}"
+            f"this machine does not match {', '.join(missing)}; run the job anyway with {label_options}, "
+            f"or select other jobs with {filter_option}"
         )
 
     def _lacking(self, job: PlannedJob) -> list[str]:
-        enough = self.as_act and any(label in self.given for label in job.labels)
-        return [label for label in job.labels if not self.why(label) and (label == CONTAINERS_LABEL or not enough)]
+        has_extra_match = self.as_act and any(label in self.given for label in job.labels)
+        return [
+            label for label in job.labels if not self.why(label) and (label == CONTAINERS_LABEL or not has_extra_match)
+        ]
 
     def why(self, label: str) -> str:
-        """Explains why this machine serves a label; empty if it does not."""
+        """Return why this machine matches a label, or "" if it does not."""
         if label == CONTAINERS_LABEL:
             return self._engine[0]
         if label in self.own:
             return "this machine"
         if label in self.given:
-            return "given by -P" if self.as_act else "--label"
+            return "set with -P" if self.as_act else "--label"
         if not self._hosted or not label.startswith(self._hosted):
             return ""
-        fits = named_architecture(label) in ("", architecture())
-        return f"this machine stands in for {self._hosted}*" if fits else ""
+        is_same_architecture = named_architecture(label) in ("", architecture())
+        return f"this machine substitutes for {self._hosted}*" if is_same_architecture else ""

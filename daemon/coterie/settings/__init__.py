@@ -1,4 +1,4 @@
-"""Reads and checks the settings. config/coterie.yaml shows them all.
+"""Loads and validates the settings. config/coterie.yaml documents all of them.
 
-Only `app` and `cli` import this room: all others get values as arguments.
+Only `app` and `cli` import this package. Other packages receive values as arguments.
 """

@@ -1,4 +1,4 @@
-"""The setting `github`: whose repositories on GitHub, Gitea and Forgejo this machine looks after."""
+"""The `github` setting: the repositories on GitHub, Gitea and Forgejo that this machine polls."""
 
 import os
 from collections.abc import Sequence
@@ -43,16 +43,16 @@ def _place(text: str) -> str:
 
 
 def _as_queues(value: object) -> object:
-    """The name of an owner alone will do."""
-    given = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
-    return [{"owner": each} if isinstance(each, str) else each for each in given]
+    """Accept a plain owner name as shorthand for a queue."""
+    entries = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
+    return [{"owner": entry} if isinstance(entry, str) else entry for entry in entries]
 
 
 class RunnerKeys(BaseModel):
-    """One queue of jobs that this machine and others of the coterie lend runners to.
+    """A job queue for which the coterie provides self-hosted runners.
 
-    `owner` is an organisation or a repository, `label` what its jobs name in `runs-on`. Without `p2p` runners may take
-    every slot; with it the coterie's own jobs keep up to half of them.
+    `owner` is an organization or repository, and `label` is the label that its jobs use in `runs-on`. With `p2p`, up to
+    half of the slots are reserved for the coterie's own jobs; without it, runners may use every slot.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -64,16 +64,16 @@ class RunnerKeys(BaseModel):
     allow_public: bool = False
 
     def lent(self) -> LentRunners:
-        """The queue, for the part that lends runners to it."""
+        """Convert to the runner autoscaler's settings."""
         return LentRunners(self.owner, self.label, self.max, self.p2p, self.allow_public)
 
 
 class GitHubKeys(BaseModel):
-    """The keys as users write them. Without `owners` nothing is looked for.
+    """The keys of the `github` setting. Without `owners`, nothing is polled.
 
-    `webhook` is an address of this machine for signed deliveries, which make the wait for the next look shorter.
-    With `report` the runs of commits show there, as checks with annotations if the key of a GitHub App is named.
-    `runners` are the queues that get runners; they run on machines whose `runner_dir` has the runner program.
+    `webhook` is a local address that receives signed webhook deliveries, which trigger an early poll. With `report`,
+    results are reported on commits, as checks with annotations if a GitHub App key is set. `runners` lists the queues
+    to provide runners for. They run on machines whose `runner_dir` contains the runner program.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -90,7 +90,7 @@ class GitHubKeys(BaseModel):
     @model_validator(mode="after")
     def _app_is_whole(self) -> "GitHubKeys":
         if bool(self.app_id) != (self.app_key is not None):
-            raise ValueError("`app_id` and `app_key` belong together: both are in the settings of the GitHub App")
+            raise ValueError("`app_id` and `app_key` must be set together; both are in the GitHub App's settings")
         return self
 
 

@@ -1,4 +1,4 @@
-"""The settings `metrics` and `dashboard`: what this machine serves by HTTP, at which port, and to whom."""
+"""The `metrics` and `dashboard` settings, which configure this machine's HTTP listeners."""
 
 from ipaddress import ip_address
 from typing import Annotated, Final
@@ -14,16 +14,16 @@ HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9.-]{1,253}$")]
 
 
 def is_loopback(address: str) -> bool:
-    """Does HOST:PORT stay on this machine?"""
+    """Return whether HOST:PORT is a loopback address."""
     host = address.rpartition(":")[0].strip("[]")
     return host == LOCAL_NAME or ip_address(host).is_loopback
 
 
 class MetricsKeys(BaseModel):
-    """The keys of `metrics`. Without `address` nothing listens, and the control socket has them all the same.
+    """The keys of the `metrics` setting. Without `address`, metrics are served only on the control socket.
 
-    `token_file` has the word that whoever reads them sends along; left out, the daemon makes one in its data directory.
-    `certificate` and `key` are files in PEM: other machines are served by TLS alone, since they send the token.
+    `token_file` holds the bearer token for scrapers. By default the daemon generates one in its data directory.
+    `certificate` and `key` are PEM files. TLS is required for non-loopback addresses, to protect the token.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -36,14 +36,14 @@ class MetricsKeys(BaseModel):
     @model_validator(mode="after")
     def _is_whole(self) -> "MetricsKeys":
         if (self.certificate is None) != (self.key is None):
-            raise ValueError("`certificate` and `key` belong together: both are files in PEM")
+            raise ValueError("`certificate` and `key` must be set together; both are PEM files")
         if not self.address:
             if self.certificate or self.token_file:
-                raise ValueError("`address` is missing; write it like 127.0.0.1:9411")
+                raise ValueError("`address` is required, for example 127.0.0.1:9411")
         elif self.certificate is None and not is_loopback(self.address):
             raise ValueError(
-                f"`{self.address}` can be reached from other machines: name a `certificate` and its `key` for TLS,"
-                " or listen on 127.0.0.1"
+                f"`{self.address}` is reachable from other machines: set `certificate` and `key` for TLS, or "
+                "listen on 127.0.0.1"
             )
         return self
 
@@ -54,15 +54,15 @@ MetricsSetting = Annotated[MetricsKeys, NoDecode, BeforeValidator(map_like("{add
 def _on_loopback(address: str) -> str:
     if not address or not is_loopback(address):
         raise ValueError(
-            f"`{address}` can be reached from other machines: listen on 127.0.0.1, and let them in by `ssh -L`"
+            f"`{address}` is reachable from other machines: listen on 127.0.0.1 and use `ssh -L` for remote access"
         )
     return address
 
 
 class DashboardKeys(BaseModel):
-    """The keys of `dashboard`. Unless it is `enabled`, nothing listens before `coterie dashboard` asks for it.
+    """The keys of the `dashboard` setting. Unless `enabled` is set, it listens only after `coterie dashboard`.
 
-    `hosts` are the names by which a web server on this machine passes requests on to the page.
+    `hosts` lists the host names under which a local reverse proxy serves the dashboard.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")

@@ -1,4 +1,4 @@
-"""The limits of jobs if no setting says otherwise."""
+"""Default resource limits for jobs."""
 
 import os
 import shutil
@@ -13,10 +13,10 @@ ACTION_URL: Final = "https://github.com"
 
 
 def job_memory() -> int:
-    """The memory that jobs may take: all but an eighth, which the daemon and the rest of the machine may need."""
+    """Return 7/8 of the machine's memory, leaving the rest for the daemon and other programs."""
     return memory_bytes() * 7 // 8
 
 
-def job_disk(folder: Path) -> int:
-    """Half of what is free where a folder is, or is going to be."""
-    return shutil.disk_usage(next(each for each in (folder, *folder.parents) if os.path.isdir(each))).free // 2
+def job_disk(directory: Path) -> int:
+    """Return half of the free space on the file system of `directory`, which need not exist yet."""
+    return shutil.disk_usage(next(path for path in (directory, *directory.parents) if os.path.isdir(path))).free // 2

@@ -1,4 +1,4 @@
-"""The setting `keep`: how long, and in how much room, this machine keeps what runs leave."""
+"""The `keep` setting: how long this machine retains run data, and how much disk space it may use."""
 
 import re
 from typing import Annotated, Final
@@ -15,14 +15,16 @@ _PERCENT: Final = 100
 
 
 def _room(text: str) -> str:
-    share = _SHARE.fullmatch(text)
-    if share is None:
+    percentage = _SHARE.fullmatch(text)
+    if percentage is None:
         try:
             size_bytes(text)
         except ValueError:
-            raise ValueError(f"must be a share of the disk, like 20%, or a size, like 50GiB, and is `{text}`") from None
-    elif int(share[1]) > _PERCENT:
-        raise ValueError(f"`{text}` is more than there is")
+            raise ValueError(
+                f"must be a percentage of the disk, like 20%, or a size, like 50GiB; got `{text}`"
+            ) from None
+    elif int(percentage[1]) > _PERCENT:
+        raise ValueError(f"`{text}` exceeds 100%")
     return text
 
 
@@ -30,25 +32,25 @@ Room = Annotated[str, BeforeValidator(str), AfterValidator(_room)]
 
 
 class KeepKeys(BaseModel):
-    """The keys as users write them. None: without a bound; the word `all` stands for both."""
+    """The keys of the `keep` setting. None means no limit, and `keep: all` sets both to None."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     days: Days | None = Field(default=30.0, ge=0.0, le=36_500.0)
     disk: Room | None = "20%"
 
-    def bytes_max(self, room: int) -> int | None:
-        """The bound in bytes, where there are `room` bytes that Coterie could have."""
+    def bytes_max(self, available_bytes: int) -> int | None:
+        """Return the limit in bytes. A percentage is relative to `available_bytes`."""
         if self.disk is None:
             return None
-        share = _SHARE.fullmatch(self.disk)
-        return size_bytes(self.disk) if share is None else room * int(share[1]) // _PERCENT
+        percentage = _SHARE.fullmatch(self.disk)
+        return size_bytes(self.disk) if percentage is None else available_bytes * int(percentage[1]) // _PERCENT
 
 
 def _all_or_map(value: object) -> object:
     if value == ALL:
         return KeepKeys(days=None, disk=None)
-    return map_like("{days: 30, disk: 20%}, or the word `all`")(value)
+    return map_like("{days: 30, disk: 20%}, or `all`")(value)
 
 
 KeepSetting = Annotated[KeepKeys, NoDecode, BeforeValidator(_all_or_map)]

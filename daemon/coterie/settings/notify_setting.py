@@ -1,6 +1,6 @@
-"""The settings `notify` and `pings`: who hears when workflows fail, and which services wait for signs of life.
+"""The `notify` and `pings` settings: targets for failure notifications and for heartbeat pings.
 
-Addresses are secrets: no error shows one, and no list more than its service.
+Target URLs are secrets. Errors never include them, and listings show only the service.
 """
 
 import re
@@ -19,16 +19,16 @@ from coterie.settings.settings_fields import map_like
 
 TARGETS_MAX: Final = 8
 SCHEDULES_MAX: Final = 100
-EXAMPLE: Final = "write it like https://alerts.example.com/hook, env:NAME or file:/a/path"
+EXAMPLE: Final = "expected a value like https://alerts.example.com/hook, env:NAME or file:/a/path"
 _BETWEEN: Final = re.compile(r"\s+|,\s*(?=[a-zA-Z][a-zA-Z0-9+.-]*:)")
-"""Addresses may have commas of their own."""
-FORM: Final = "must be a list of addresses, or of maps like {url: …, secret: …, refs: [refs/heads/main]}"
+"""A comma separates URLs only before a scheme, because URLs may contain commas."""
+FORM: Final = "must be a list of URLs, or of maps like {url: …, secret: …, refs: [refs/heads/main]}"
 
 
 class TargetKeys(BaseModel):
-    """One target. `secret` signs what a webhook gets; both may be env:NAME or file:PATH.
+    """A notification target. `secret` signs webhook payloads. It and `url` may be env:NAME or file:PATH.
 
-    `scope` has the keys `repositories`, `refs` and `events`, which leave out all others.
+    `scope` restricts notifications to the listed `repositories`, `refs` and `events`.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -39,37 +39,37 @@ class TargetKeys(BaseModel):
 
     @model_serializer
     def _in_short(self) -> str:
-        wanted = [f"{key}: {' '.join(names)}" for key, names in self.scope._asdict().items() if names]
-        about = "; ".join([*(["signed"] if self.secret else []), *wanted])
-        return shortened(self.url.get_secret_value()) + (f" ({about})" if about else "")
+        filters = [f"{key}: {' '.join(names)}" for key, names in self.scope._asdict().items() if names]
+        details = "; ".join([*(["signed"] if self.secret else []), *filters])
+        return shortened(self.url.get_secret_value()) + (f" ({details})" if details else "")
 
     def target(self) -> Target:
-        """The target, for the part that sends messages there."""
+        """Resolve the URL and secret into a target."""
         return read_target(self.url.get_secret_value(), self.secret.get_secret_value(), self.scope)
 
 
 def _address(value: object) -> SecretStr:
-    """An address, or the name of the variable or file that has it."""
+    """Parse a URL, or a reference to the variable or file that contains it."""
     if isinstance(value, SecretStr):
         return value
     if not isinstance(value, str) or not (stands_elsewhere(value) or is_address(value)):
-        raise ValueError(f"there is no address: {EXAMPLE}")
+        raise ValueError(f"invalid URL: {EXAMPLE}")
     return SecretStr(value)
 
 
 def _as_target(value: object) -> TargetKeys:
     if isinstance(value, TargetKeys):
         return value
-    given = dict(cast("Mapping[object, object]", value if isinstance(value, Mapping) else {"url": value}))
-    url, secret = _address(given.pop("url", None)), given.pop("secret", "")
-    if not given.keys() <= set(Scope._fields) or not isinstance(secret, str):
+    entries = dict(cast("Mapping[object, object]", value if isinstance(value, Mapping) else {"url": value}))
+    url, secret = _address(entries.pop("url", None)), entries.pop("secret", "")
+    if not entries.keys() <= set(Scope._fields) or not isinstance(secret, str):
         raise ValueError(FORM)
-    scope = Scope(*(_names(given.get(key, ())) for key in Scope._fields))
+    scope = Scope(*(_names(entries.get(key, ())) for key in Scope._fields))
     return TargetKeys(url=url, secret=SecretStr(secret), scope=scope)
 
 
 def _names(value: object) -> tuple[str, ...]:
-    """A list of names, or one alone."""
+    """Parse a list of names or a single name."""
     names = cast("Sequence[object]", value) if isinstance(value, list | tuple) else (value,)
     if not all(isinstance(name, str) and name for name in names):
         raise ValueError(FORM)
@@ -77,7 +77,7 @@ def _names(value: object) -> tuple[str, ...]:
 
 
 def _as_targets(value: object) -> object:
-    """Takes a single address too, and in the environment a list in YAML."""
+    """Parse a list of targets, a single URL, or a YAML list from an environment variable."""
     if isinstance(value, str):
         try:
             value = yaml.safe_load(value) if value.lstrip().startswith(("[", "{")) else _BETWEEN.split(value.strip())
@@ -85,22 +85,24 @@ def _as_targets(value: object) -> object:
             raise ValueError(FORM) from None
     items = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
     if len(items) > TARGETS_MAX:
-        raise ValueError(f"has {len(items)} targets, and {TARGETS_MAX} are the most")
+        raise ValueError(f"has {len(items)} targets; the maximum is {TARGETS_MAX}")
     return tuple(map(_as_target, items))
 
 
 def _pinged(value: object) -> SecretStr:
     address = _address(value)
     if not is_http(text := address.get_secret_value()) and not stands_elsewhere(text):
-        raise ValueError("a ping is a request: its address begins with https:// or http://")
+        raise ValueError("a ping URL must start with https:// or http://")
     if unknown_places(text):
-        raise ValueError(f"there is no {{{unknown_places(text)[0]}}}: places are {', '.join(PLACES)}")
+        raise ValueError(
+            f"unknown placeholder {{{unknown_places(text)[0]}}}; valid placeholders are {', '.join(PLACES)}"
+        )
     return address
 
 
 def _as_schedules(value: object) -> object:
     if not isinstance(value, Mapping) or len(cast("Mapping[object, object]", value)) > SCHEDULES_MAX:
-        raise ValueError(f"must be a map of names and addresses, {SCHEDULES_MAX} at most, like {{nightly: https://…}}")
+        raise ValueError(f"must be a map of at most {SCHEDULES_MAX} names to URLs, like {{nightly: https://…}}")
     return cast("object", value)
 
 
@@ -108,7 +110,7 @@ Pinged = Annotated[SecretStr, BeforeValidator(_pinged), PlainSerializer(lambda u
 
 
 class PingKeys(BaseModel):
-    """The keys as users write them. `schedules` has the names of registered workflows, and `*` for all others."""
+    """The keys of the `pings` setting. `schedules` is keyed by registered workflow name, with `*` as the default."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -118,11 +120,11 @@ class PingKeys(BaseModel):
     )
 
     def coterie_target(self) -> Target | None:
-        """The address for the coterie, for the part that pings it."""
+        """Return the target for the coterie's heartbeat pings, if there is one."""
         return None if self.coterie is None else read_target(self.coterie.get_secret_value())
 
     def schedule_targets(self) -> Mapping[str, Target]:
-        """The addresses for schedules."""
+        """Return the ping targets by schedule name."""
         return {name: read_target(url.get_secret_value()) for name, url in self.schedules.items()}
 
 

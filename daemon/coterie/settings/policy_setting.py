@@ -1,4 +1,4 @@
-"""The setting `policy`: how its keys are written, and what is said where one is wrong."""
+"""The `policy` setting: its keys, and their normalization and validation."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -31,7 +31,7 @@ from coterie_protocols.workflow.tags import TAGS, nearest_tag
 NAME_CHARS_MAX: Final = 256
 ALLOWED_MAX: Final = 1000
 OWN_KEYS: Final = {"limits", "allow"}
-"""Keys that the other members need not know."""
+"""Keys that are not announced to other members."""
 PEER_ID_CHARS: Final = 52
 OWNER_AND_NAME: Final = 2
 _HOST: Final = re.compile(r"[^/\s]*[.:*][^/\s]*|localhost")
@@ -40,7 +40,7 @@ _ACTION: Final = re.compile(r"(?P<name>[^/@\s]+/[^/@\s]+)(?P<ref>@[^@\s]+)?")
 
 def _name(text: str) -> str:
     if not text or len(text) > NAME_CHARS_MAX or not text.isprintable():
-        raise ValueError(f"{text[:80]!r} is no name: it takes 1 to {NAME_CHARS_MAX} printable characters")
+        raise ValueError(f"invalid name {text[:80]!r}: must be 1 to {NAME_CHARS_MAX} printable characters")
     return text
 
 
@@ -51,13 +51,13 @@ def _as_list(value: object) -> object:
 
 
 def _word(value: object) -> object:
-    """YAML takes `no` for false."""
+    """Map booleans to `none` and `any`, because YAML parses `no` as false."""
     return {False: "none", True: "any"}.get(value, value) if isinstance(value, bool) else value
 
 
 def _some(names: tuple[str, ...] | None) -> tuple[str, ...] | None:
     if names == ():
-        raise ValueError("is empty, so that nothing may run here; leave it out to allow everything")
+        raise ValueError("an empty list would allow nothing to run here; omit it to allow everything")
     return names
 
 
@@ -66,7 +66,7 @@ Names = Annotated[tuple[Name, ...] | None, BeforeValidator(_as_list), AfterValid
 
 
 class LimitKeys(BaseModel):
-    """The limits of each other member on this machine. None: the usual one (config/coterie.yaml)."""
+    """Per-member limits on this machine. None selects the default (see config/coterie.yaml)."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -76,9 +76,9 @@ class LimitKeys(BaseModel):
 
 
 class PolicyKeys(BaseModel):
-    """The keys as users write them. `submitters` may be names of members: the daemon finds out who that is.
+    """The keys of the `policy` setting. `submitters` may contain member names, which the daemon resolves.
 
-    `allow` names the repositories whose workflows may be registered here by themselves, and is for this daemon alone.
+    `allow` lists the repositories whose workflows are registered automatically. It applies only to this daemon.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -98,7 +98,7 @@ class PolicyKeys(BaseModel):
     @field_validator("repositories", "refs", "actions", "labels", "events", "tags", "allow")
     @classmethod
     def _spelt(cls, names: tuple[str, ...] | None, info: ValidationInfo) -> tuple[str, ...] | None:
-        """Spells the names as the facts of tasks do."""
+        """Normalize the names to the form used in task metadata."""
         assert info.field_name is not None
         return names and tuple(map(_SPELLINGS[info.field_name], names))
 
@@ -108,60 +108,66 @@ class PolicyKeys(BaseModel):
         ids = policy.submitters and tuple("x" * PEER_ID_CHARS for _ in policy.submitters)
         size = len(encode(policy_to_value(replace(policy, submitters=ids))))
         if size > POLICY_BYTES_MAX:
-            raise ValueError(f"takes {size} bytes; the other members are told at most {POLICY_BYTES_MAX}: use `*`")
+            raise ValueError(
+                f"is {size} bytes, but an announcement holds at most {POLICY_BYTES_MAX}; shorten it with `*` patterns"
+            )
         return self
 
     @model_serializer(mode="wrap")
     def _shown(self, write: SerializerFunctionWrapHandler) -> dict[str, object]:
-        """The keys that are set."""
-        told = cast("dict[str, object]", write(self))
-        usual = type(self).model_fields
-        return {key: value for key, value in told.items() if getattr(self, key) != usual[key].default}
+        """Serialize only the keys that differ from their defaults."""
+        serialized = cast("dict[str, object]", write(self))
+        model_fields = type(self).model_fields
+        return {key: value for key, value in serialized.items() if getattr(self, key) != model_fields[key].default}
 
     def policy(self) -> Policy:
-        """The policy, for the core."""
+        """Convert to the core's `Policy`."""
         return Policy(**self.model_dump(exclude=OWN_KEYS))
 
 
 def _repository(text: str) -> str:
-    """Reads a repository, in lower case as most hosts do. One without a remote has no host, and its folder's name."""
+    """Lowercase a repository name, as most hosts do. A repository without a remote is named after its directory."""
     host, slash, _ = text.partition("/")
     if "://" in text or "@" in text or (slash and not _HOST.fullmatch(host)):
-        raise ValueError(f"`{text}` does not name a host and a repository; write it like github.com/acme/app")
+        raise ValueError(f"invalid repository `{text}`: expected a host and path, like github.com/acme/app")
     return text.lower().removesuffix(".git")
 
 
 def _ref(text: str) -> str:
     if not text.startswith(("refs/", "*")):
-        raise ValueError(f"`{text}` may be a branch or a tag; write refs/heads/{text} or refs/tags/{text}")
+        raise ValueError(f"ambiguous ref `{text}`: use refs/heads/{text} or refs/tags/{text}")
     return text
 
 
 def _action(text: str) -> str:
-    """The name in lower case, and any ref where none is named."""
+    """Lowercase an action's name, and match any ref if none is specified."""
     if text == "*" or text.startswith(IMAGE_PREFIX):
         return text
-    found = _ACTION.fullmatch(text)
-    if found is None:
-        raise ValueError(f"`{text}` names no action; write it like owner/name@ref, owner/name or owner/*")
-    return found["name"].lower() + (found["ref"] or "@*")
+    match = _ACTION.fullmatch(text)
+    if match is None:
+        raise ValueError(f"invalid action `{text}`: expected owner/name@ref, owner/name or owner/*")
+    return match["name"].lower() + (match["ref"] or "@*")
 
 
 def _tag(text: str) -> str:
     if "*" not in text and text.lower() not in TAGS:
-        near = nearest_tag(text)
-        raise ValueError(f"`{text}` is no tag; {f'did you mean `{near}`?' if near else 'they are ' + ', '.join(TAGS)}")
+        suggestion = nearest_tag(text)
+        raise ValueError(
+            f"unknown tag `{text}`; {f'did you mean `{suggestion}`?' if suggestion else 'use ' + ', '.join(TAGS)}"
+        )
     return text.lower()
 
 
 def _found(text: str) -> str:
-    """The repository with its host, github.com unless another one is named, and the ref as it is written."""
+    """Lowercase the repository and default its host to github.com. The ref is left unchanged."""
     name, at, ref = text.partition("@")
     parts = name.lower().removesuffix(".git").split("/")
     if len(parts) == OWNER_AND_NAME:
         parts = ["github.com", *parts]
     if len(parts) != OWNER_AND_NAME + 1 or not all(parts) or bool(at) != bool(ref):
-        raise ValueError(f"`{text}` names no repository; write it like acme/app, acme/*@main or git.example.org/a/b@*")
+        raise ValueError(
+            f"invalid repository `{text}`: expected a value like acme/app, acme/*@main or git.example.org/a/b@*"
+        )
     return "/".join(parts) + at + ref
 
 

@@ -1,7 +1,7 @@
-"""The settings with their defaults and bounds, and the order of their sources.
+"""The settings, with their defaults and limits, and the precedence of their sources.
 
-Highest first: the command line, the environment (COTERIE_LEASE_S=3), one YAML file, the defaults. A list in the
-environment is separated by commas. `coterie config` shows every setting and says what it means.
+From highest to lowest precedence: the command line, the environment (COTERIE_LEASE_S=3), one YAML file, and the
+defaults. Lists in the environment are comma-separated. `coterie config` documents every setting.
 """
 
 import difflib
@@ -64,7 +64,7 @@ from coterie_protocols.sync.messages import CLAIMS_SHOWN_MAX
 from coterie_protocols.workflow.tags import TAGS, labels_without_route
 
 SLOTS_MAX: Final = CLAIMS_SHOWN_MAX
-"""Each sign of life names the claims that it renews."""
+"""The limit exists because each heartbeat lists the claims that it renews."""
 ENGINE_STEPS_MAX: Final = 4096
 IPFS_NODES: Final = (
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN",
@@ -73,7 +73,7 @@ IPFS_NODES: Final = (
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt",
     "/dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8",
 )
-"""The public nodes through which Kubo, too, finds its way into the DHT (its config/bootstrap_peers.go)."""
+"""The public DHT bootstrap nodes that Kubo uses (see its config/bootstrap_peers.go)."""
 IP_SERVICES: Final = (
     "https://api.ipify.org",
     "https://api6.ipify.org",
@@ -81,12 +81,12 @@ IP_SERVICES: Final = (
     "https://icanhazip.com",
     "https://ifconfig.me/ip",
 )
-"""Each of another owner but for the first two, of which one answers by IPv4 and the other by IPv6."""
+"""Services with independent operators, except that the first two are the IPv4 and IPv6 endpoints of one."""
 NETWORK_KEY_FILE: Final = "swarm.key"
-"""The name that Kubo gives it."""
+"""The file name that Kubo uses."""
 _LOOPBACK: Final = re.compile(r"/ip4/127\.|/ip6/::1/")
 OPTIONS: Final = {"labels": "--label", "lease_s": "--lease"}
-"""Options of the command line that are not called as their setting is."""
+"""Command-line options whose names differ from those of their settings."""
 
 
 def _host_name() -> str:
@@ -102,7 +102,7 @@ def _engine_steps() -> int:
 
 
 class Settings(BaseSettings):
-    """Everything that can be set; names tell the units. Build it with `load_settings`, whose errors are for people."""
+    """All settings. Name suffixes give the units. Use `load_settings`, which produces readable errors."""
 
     model_config = SettingsConfigDict(env_prefix=ENVIRONMENT_PREFIX, frozen=True, extra="forbid", validate_default=True)
 
@@ -185,28 +185,27 @@ class Settings(BaseSettings):
     log_format: Literal["auto", "json", "console"] = "auto"
 
     def network_key_file(self) -> Path | None:
-        """The file with the key of a private network, if this peer is in one."""
-        usual = self.data_dir / NETWORK_KEY_FILE
-        return self.network_key or (usual if os.path.exists(usual) else None)
+        """Return the private network's key file, or None if this peer is not in a private network."""
+        default_path = self.data_dir / NETWORK_KEY_FILE
+        return self.network_key or (default_path if os.path.exists(default_path) else None)
 
     def speaks_with_strangers(self) -> bool:
-        """Tells whether this peer may look for others by way of public nodes and services."""
+        """Return whether this peer may use public nodes and services for discovery."""
         if self.public_network is not None:
             return self.public_network
         return self.network_key_file() is None and not all(_LOOPBACK.match(address) for address in self.listen)
 
     @property
     def given_name(self) -> str | None:
-        """The name that somebody chose for this machine; None where it has that of its host."""
+        """The configured machine name, or None if it defaults to the host name."""
         return self.name if "name" in self.model_fields_set else None
 
     def offered_labels(self) -> tuple[str, ...]:
-        """All labels of `runs-on` that this machine serves: what it is, what it stands in for, `labels`, and the tags
-        that its policy names."""
+        """Return the `runs-on` labels that this machine matches: its own, `stands_in_for`, `labels` and policy tags."""
         tags = labels_without_route(tag for tag in self.policy.tags or () if tag in TAGS)
-        # GitHub's machines with an ARM processor have labels of their own.
-        on_arm = (f"{label}-arm" for label in self.stands_in_for if re.fullmatch(r"ubuntu-[\d.]+", label))
-        stands_in_for = (*(on_arm if architecture() == "arm64" else ()), *self.stands_in_for)
+        # GitHub's ARM runners have separate labels.
+        arm_labels = (f"{label}-arm" for label in self.stands_in_for if re.fullmatch(r"ubuntu-[\d.]+", label))
+        stands_in_for = (*(arm_labels if architecture() == "arm64" else ()), *self.stands_in_for)
         return once((*own_labels(), *stands_in_for, *self.labels, *tags))
 
     @classmethod
@@ -218,14 +217,14 @@ class Settings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Arguments alone: `load_settings` joins the sources, since it must know whose value is wrong."""
+        """Use only arguments. `load_settings` merges the sources itself, so that errors can name their source."""
         return (init_settings,)
 
 
 def load_settings(config: Path | None = None, overrides: Mapping[str, object] | None = None) -> Settings:
-    """The settings of this process. `overrides` come from the command line; those that are None do not count.
+    """Load the settings. `overrides` come from the command line, and None values are ignored.
 
-    Raises one UserError that lists everything that is wrong, each with its file and line, variable or option.
+    Raise a single UserError that lists every invalid value with its file and line, variable or option.
     """
     file = _settings_file(config)
     environment = EnvSettingsSource(Settings)()
@@ -233,30 +232,30 @@ def load_settings(config: Path | None = None, overrides: Mapping[str, object] | 
     try:
         return Settings.model_validate({**file.values, **environment, **options})
     except ValidationError as error:
-        problems = dict.fromkeys(_problem(each, file, environment, options) for each in error.errors())
-        raise UserError("\n".join(problems), "see every setting with its default: coterie config") from error
+        problems = dict.fromkeys(_problem(details, file, environment, options) for details in error.errors())
+        raise UserError("\n".join(problems), "list all settings and their defaults with: coterie config") from error
 
 
 def origins(config: Path | None = None) -> dict[str, str]:
-    """The source of each value that is no default: a variable, or a file and its line. Raises UserError."""
+    """Return the variable, or file and line, that sets each non-default value. May raise UserError."""
     file = _settings_file(config)
     variables = {key: ENVIRONMENT_PREFIX + key.upper() for key in EnvSettingsSource(Settings)()}
     return {**{key: file.where((key,)) for key in file.values}, **variables}
 
 
 def _settings_file(config: Path | None) -> SettingsFile:
-    if config is None and (named := os.environ.get(CONFIG_VARIABLE)):
-        config = Path(named)
+    if config is None and (configured_path := os.environ.get(CONFIG_VARIABLE)):
+        config = Path(configured_path)
     if config is not None:
         return read_settings_file(config)
     for path in usual_config_files():
-        if os.path.exists(path):  # one that cannot be seen is somebody else's
+        if os.path.exists(path):  # an inaccessible file belongs to another user
             return read_settings_file(path)
     return SettingsFile(SYSTEM_CONFIG)
 
 
 def hidden_settings() -> Path | None:
-    """The settings file in a folder that this user cannot look into, if that would come before the others."""
+    """Return the settings file that would take precedence if this user could access its directory, or None."""
     if CONFIG_VARIABLE in os.environ:
         return None
     first = next(filter(may_be_there, usual_config_files()), None)
@@ -274,21 +273,21 @@ def _problem(
     else:
         source = file.where(error["loc"])
     if error["type"] == "extra_forbidden":
-        below = [f"policy.{each}" for each in PolicyKeys.model_fields]
-        below += [f"github.{each}" for each in GitHubKeys.model_fields]
-        below += [f"github.runners.{each}" for each in RunnerKeys.model_fields]
-        below += [f"keep.{each}" for each in KeepKeys.model_fields]
-        below += [f"metrics.{each}" for each in MetricsKeys.model_fields]
-        below += [f"pings.{each}" for each in PingKeys.model_fields]
-        below += [f"dashboard.{each}" for each in DashboardKeys.model_fields]
-        known = [*Settings.model_fields, *below]
-        near = difflib.get_close_matches(name.lower().replace("-", "_"), known, n=1, cutoff=0.5)
-        return f"{source}: unknown setting `{name}`" + (f"; did you mean `{near[0]}`?" if near else "")
+        nested_keys = [f"policy.{field_name}" for field_name in PolicyKeys.model_fields]
+        nested_keys += [f"github.{field_name}" for field_name in GitHubKeys.model_fields]
+        nested_keys += [f"github.runners.{field_name}" for field_name in RunnerKeys.model_fields]
+        nested_keys += [f"keep.{field_name}" for field_name in KeepKeys.model_fields]
+        nested_keys += [f"metrics.{field_name}" for field_name in MetricsKeys.model_fields]
+        nested_keys += [f"pings.{field_name}" for field_name in PingKeys.model_fields]
+        nested_keys += [f"dashboard.{field_name}" for field_name in DashboardKeys.model_fields]
+        valid_keys = [*Settings.model_fields, *nested_keys]
+        suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
+        return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")
     return f"{source}: `{name}`: {_complaint(error)}"
 
 
 def _complaint(error: ErrorDetails) -> str:
     if error["type"] == "value_error":
         return str(error["msg"]).removeprefix("Value error, ")
-    wanted = str(error["msg"]).replace("Input should", "must").split(", unable to parse")[0]
-    return f"{wanted}, and is {error['input']!r}"
+    expectation = str(error["msg"]).replace("Input should", "must").split(", unable to parse")[0]
+    return f"{expectation}; got {error['input']!r}"

@@ -1,4 +1,4 @@
-"""The types of the settings: what a value must look like, and the error when it does not."""
+"""The types of the settings, with their validators and error messages."""
 
 import os
 import re
@@ -27,15 +27,15 @@ _PORT_MAX: Final = 65_535
 _ACTION = re.compile(r"[^/@\s]+/[^/@\s]+@[^@\s]+")
 _GIT_ADDRESS = re.compile(r"(https?|ssh|git|file)://")
 _PEER_ID = re.compile(r"((12D3KooW|Qm)[1-9A-HJ-NP-Za-km-z]{44}|16Uiu2HA[1-9A-HJ-NP-Za-km-z]{45})")
-"""Peer ids by keys of Ed25519, of RSA and the like, and of secp256k1."""
+"""Peer IDs derived from Ed25519, hashed (such as RSA) and secp256k1 keys."""
 _LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+:-]{0,63}")
 
 
 def map_like(example: str) -> Callable[[object], object]:
-    """Reads a setting that is a map with keys of its own; in the environment it stands as text."""
+    """Return a validator for a map setting. A value from the environment is parsed as YAML."""
 
     def as_map(value: object) -> object:
-        import yaml  # few settings are such maps
+        import yaml  # imported lazily: few settings are maps
 
         try:
             value = yaml.safe_load(value) if isinstance(value, str) else value
@@ -50,7 +50,7 @@ def map_like(example: str) -> Callable[[object], object]:
 
 def _no_bool(value: object) -> object:
     if isinstance(value, bool):
-        raise ValueError("must be a number, not yes or no")
+        raise ValueError("must be a number, not a boolean")
     return value
 
 
@@ -60,7 +60,7 @@ def _job_network(value: object) -> object:
     try:
         return _YES_OR_NO.validate_python(value)
     except ValidationError:
-        raise ValueError(f"must be true, false or own, and is {value!r}") from None
+        raise ValueError(f"must be true, false or own; got {value!r}") from None
 
 
 def _split(value: object) -> object:
@@ -70,47 +70,51 @@ def _split(value: object) -> object:
 
 
 def _absolute(path: Path) -> Path:
-    whole = path.expanduser().absolute()
-    return whole.resolve() if ".." in whole.parts else whole  # what lies below it is known by how its path begins
+    absolute = path.expanduser().absolute()
+    return absolute.resolve() if ".." in absolute.parts else absolute  # containment is checked by path prefix
 
 
 def _socket_path(path: Path) -> Path:
     length = len(os.fsencode(path))
     if length > SOCKET_PATH_BYTES_MAX:
-        raise ValueError(f"{path} has {length} bytes; a Unix socket's path has at most {SOCKET_PATH_BYTES_MAX}")
+        raise ValueError(f"{path} is {length} bytes long; the limit for a Unix socket path is {SOCKET_PATH_BYTES_MAX}")
     return path
 
 
 def _address(text: str) -> str:
-    found = _ADDRESS.fullmatch(text)
-    if found is None:
-        raise ValueError(f"`{text}` is neither TCP nor WebSocket; write it like /ip4/192.0.2.7/tcp/7411 or .../ws")
-    if found["kind"] == "ip4":
-        IPv4Address(found["host"])
-    if found["kind"] == "ip6":
-        IPv6Address(found["host"])
-    if int(found["port"]) > 65535:
-        raise ValueError(f"`{text}`: there is no port {found['port']}")
+    match = _ADDRESS.fullmatch(text)
+    if match is None:
+        raise ValueError(
+            f"invalid TCP or WebSocket address `{text}`: expected a value like /ip4/192.0.2.7/tcp/7411 or .../ws"
+        )
+    if match["kind"] == "ip4":
+        IPv4Address(match["host"])
+    if match["kind"] == "ip6":
+        IPv6Address(match["host"])
+    if int(match["port"]) > 65535:
+        raise ValueError(f"`{text}`: invalid port {match['port']}")
     return text
 
 
 def _listen_address(text: str) -> str:
     if _address(text).startswith("/dns"):
-        raise ValueError(f"`{text}`: one can listen on addresses of this machine only, not on names")
+        raise ValueError(f"`{text}`: a listen address must be an IP address of this machine, not a DNS name")
     if text.endswith(("/wss", "/tls/ws")):
-        raise ValueError(f"`{text}`: listen without TLS, on .../ws, and let a web server with a certificate pass it on")
+        raise ValueError(
+            f"`{text}`: cannot listen with TLS; listen on .../ws behind a reverse proxy that terminates TLS"
+        )
     return text
 
 
 def _peer_address(text: str) -> str:
     if not _PEER_ADDRESS.fullmatch(text):
-        raise ValueError(f"`{text}` names no peer; write it like /ip4/192.0.2.7/tcp/7411/p2p/12D3KooW…")
+        raise ValueError(f"invalid peer address `{text}`: expected a value like /ip4/192.0.2.7/tcp/7411/p2p/12D3KooW…")
     return text
 
 
 def _blob_reader(text: str) -> str:
     if text != ANYONE and not _PEER_ID.fullmatch(text):
-        raise ValueError(f"`{text}` is neither a peer's id, like 12D3KooW…, nor `{ANYONE}`")
+        raise ValueError(f"`{text}` must be a peer ID, like 12D3KooW…, or `{ANYONE}`")
     return text
 
 
@@ -120,36 +124,36 @@ def _denied(text: str) -> str:
     try:
         return str(ip_network(text, strict=False))
     except ValueError:
-        raise ValueError(f"`{text}` is neither an IP address, nor a range like 192.0.2.0/24, nor a peer's id") from None
+        raise ValueError(f"`{text}` must be an IP address, a range like 192.0.2.0/24, or a peer ID") from None
 
 
 def _dns_server(text: str) -> str:
-    found = _DNS_SERVER.fullmatch(text)
-    if found is None or int(found["port"] or 53) > 65535:
-        raise ValueError(f"`{text}` is no DNS server; write it like 192.0.2.53 or [2001:db8::53]:53")
-    ip_address(found["host"].strip("[]"))
+    match = _DNS_SERVER.fullmatch(text)
+    if match is None or int(match["port"] or 53) > 65535:
+        raise ValueError(f"invalid DNS server `{text}`: expected a value like 192.0.2.53 or [2001:db8::53]:53")
+    ip_address(match["host"].strip("[]"))
     return text
 
 
 def _listened(text: str) -> str:
-    found = _LISTENED.fullmatch(text)
-    if text and (found is None or int(found["port"]) > _PORT_MAX):
-        raise ValueError(f"`{text}` is no address to listen on; write it like 127.0.0.1:8099 or 0.0.0.0:8099")
+    match = _LISTENED.fullmatch(text)
+    if text and (match is None or int(match["port"]) > _PORT_MAX):
+        raise ValueError(f"invalid listen address `{text}`: expected a value like 127.0.0.1:8099 or 0.0.0.0:8099")
     return text
 
 
 def _label(text: str) -> str:
     if not _LABEL.fullmatch(text):
-        raise ValueError(f"`{text}` is no label: letters, digits and . _ + : - and at most 64 of them")
+        raise ValueError(f"invalid label `{text}`: use at most 64 letters, digits and the characters . _ + : -")
     return text.lower()
 
 
 def _amounts(value: object) -> object:
-    """`cpu=4, memory=8GiB`, or the same as a mapping."""
+    """Parse `cpu=4, memory=8GiB` or an equivalent mapping."""
     if isinstance(value, str):
         pairs = [item.partition("=") for item in value.split(",") if item.strip()]
         if not all(equals for _, equals, _ in pairs):
-            raise ValueError("must be written like cpu=4,memory=8GiB")
+            raise ValueError("must have the form cpu=4,memory=8GiB")
         value = {name.strip(): amount.strip() for name, _, amount in pairs}
     if not isinstance(value, Mapping):
         return value
@@ -166,48 +170,48 @@ def _amount(value: object) -> object:
 
 
 def _size(value: object) -> object:
-    """Bytes, or a text such as 8GiB."""
+    """Parse a number of bytes or a size such as 8GiB."""
     return value if value is None else size_bytes(value)
 
 
 def _http_address(text: str) -> str:
     parts = urlsplit(text)
     if text and (parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment):
-        raise ValueError(f"`{text}` is no address of a collector; write it like http://127.0.0.1:4318")
+        raise ValueError(f"invalid collector URL `{text}`: expected a value like http://127.0.0.1:4318")
     return text.rstrip("/")
 
 
 def _https_address(text: str) -> str:
     parts = urlsplit(text)
     if parts.scheme != "https" or not parts.hostname or parts.query or parts.fragment:
-        raise ValueError(f"`{text}` is no address of a service; write it like https://icanhazip.com")
+        raise ValueError(f"invalid service URL `{text}`: expected a value like https://icanhazip.com")
     return text
 
 
 def _action_folders(value: object) -> object:
-    """`owner/name@ref=folder, …`, or the same as a mapping."""
+    """Parse `owner/name@ref=directory, …` or an equivalent mapping."""
     if not isinstance(value, str):
         return value
     pairs = [item.rpartition("=") for item in value.split(",") if item.strip()]
     if not all(equals for _, equals, _ in pairs):
-        raise ValueError("must be written like owner/name@ref=/a/folder")
-    return {name.strip(): folder.strip() for name, _, folder in pairs}
+        raise ValueError("must have the form owner/name@ref=/a/directory")
+    return {name.strip(): directory.strip() for name, _, directory in pairs}
 
 
 def _action_name(text: str) -> str:
     if not _ACTION.fullmatch(text):
-        raise ValueError(f"`{text}` names no version of an action; write it like owner/name@ref")
+        raise ValueError(f"invalid action `{text}`: expected owner/name@ref")
     return text
 
 
 def _git_address(text: str) -> str:
     if text and not _GIT_ADDRESS.match(text):
-        raise ValueError(f"`{text}` is no address of git repositories; write it like https://github.com")
+        raise ValueError(f"invalid Git server URL `{text}`: expected a value like https://github.com")
     return text.rstrip("/")
 
 
 def once(items: tuple[str, ...]) -> tuple[str, ...]:
-    """The items without repetitions, in their order."""
+    """Remove duplicates, preserving order."""
     return tuple(dict.fromkeys(items))
 
 

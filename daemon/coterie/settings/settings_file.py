@@ -1,6 +1,6 @@
-"""The files that settings come from: YAML with the line of every key, so that a mistake can be pointed at, and a key.
+"""Reads the YAML settings file and the private network key file.
 
-The key of a private network is in a file as Kubo has it: swarm.key in its repository.
+The line of every setting is recorded for error messages. The key file uses Kubo's swarm.key format.
 """
 
 from base64 import b64decode
@@ -14,7 +14,7 @@ import yaml
 from coterie_protocols.errors import UserError
 
 Place = tuple[str | int, ...]
-"""A key, or a key and the index of an item in its list or a key in its map."""
+"""A top-level key, optionally followed by a list index or nested key."""
 
 KEY_BYTES: Final = 32
 FILE_BYTES_MAX: Final = 1024
@@ -23,49 +23,49 @@ HEADER: Final = b"/key/swarm/psk/1.0.0/"
 
 @dataclass(frozen=True, slots=True)
 class SettingsFile:
-    """The values in a file; `lines` counts from 1. A key whose value is null is left out: the default stands."""
+    """The values in a settings file, with 1-based line numbers. Null values are omitted, so that defaults apply."""
 
     path: Path
     values: Mapping[str, object] = field(default_factory=dict[str, object])
     lines: Mapping[Place, int] = field(default_factory=dict[Place, int])
 
-    def where(self, place: Place) -> str:
-        """`file:line` of a key or a list item, as exactly as it is known."""
+    def where(self, key_path: Place) -> str:
+        """Return `file:line` for a key or list item, as precisely as it is known."""
         for end in (2, 1):
-            if line := self.lines.get(place[:end]):
+            if line := self.lines.get(key_path[:end]):
                 return f"{self.path}:{line}"
         return str(self.path)
 
 
 def read_settings_file(path: Path) -> SettingsFile:
-    """Reads one YAML mapping of the settings. Raises UserError with the line where it is none."""
+    """Read a YAML settings file. Raise UserError if it is unreadable or invalid, with the line if known."""
     try:
         content = path.read_bytes()
     except OSError as error:
         raise UserError(
-            f"{path}: cannot be read: {error.strerror}", "Name another file with --config or COTERIE_CONFIG."
+            f"cannot read {path}: {error.strerror}", "specify another file with --config or COTERIE_CONFIG"
         ) from error
     try:
         return _understood(path, yaml.SafeLoader(content))
     except yaml.MarkedYAMLError as error:
         line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
-        raise UserError(f"{path}{line}: is not YAML: {error.problem}") from error
+        raise UserError(f"{path}{line}: invalid YAML: {error.problem}") from error
     except yaml.YAMLError as error:
-        raise UserError(f"{path}: is not YAML: it holds bytes that no text has") from error
+        raise UserError(f"{path}: invalid YAML: the file contains invalid characters") from error
 
 
 def _understood(path: Path, loader: yaml.SafeLoader) -> SettingsFile:
     root = loader.get_single_node()
-    if root is None:  # the stub forgets the empty document
+    if root is None:  # an empty document, which the type stub omits
         return SettingsFile(path)
     if not isinstance(root, yaml.MappingNode):
-        raise UserError(f"{path}:1: must be a mapping, one `key: value` a line")
+        raise UserError(f"{path}:1: must be a mapping with one `key: value` per line")
     lines: dict[Place, int] = {}
     values: dict[str, object] = {}
     for key_node, value_node in root.value:
         key, line = str(key_node.value), key_node.start_mark.line + 1
         if (key,) in lines:
-            raise UserError(f"{path}:{line}: `{key}` stands here a second time, after line {lines[(key,)]}")
+            raise UserError(f"{path}:{line}: duplicate key `{key}`, first set on line {lines[(key,)]}")
         lines[(key,)] = line
         if isinstance(value_node, yaml.SequenceNode):
             lines |= {(key, index): item.start_mark.line + 1 for index, item in enumerate(value_node.value)}
@@ -78,8 +78,8 @@ def _understood(path: Path, loader: yaml.SafeLoader) -> SettingsFile:
 
 
 def read_network_key(path: Path) -> bytes:
-    """The key in a file as Kubo has it (swarm.key). Raises UserError."""
-    hint = "It has three lines: /key/swarm/psk/1.0.0/ then /base16/ and 64 hexadecimal digits."
+    """Read a key in Kubo's swarm.key format. Raise UserError if the file is unreadable or invalid."""
+    hint = "the file must have three lines: /key/swarm/psk/1.0.0/, /base16/, and 64 hexadecimal digits"
     try:
         with path.open("rb") as file:
             header, encoding, key = file.read(FILE_BYTES_MAX).split(b"\n", 2)
@@ -87,9 +87,9 @@ def read_network_key(path: Path) -> bytes:
             raise ValueError
         decoded = _decoded(encoding.strip(), key)
     except OSError as error:
-        raise UserError(f"Cannot read the network's key in {path}: {error.strerror}.", hint) from error
+        raise UserError(f"cannot read the network key {path}: {error.strerror}", hint) from error
     except ValueError:
-        raise UserError(f"{path} is no key of a private network.", hint) from None
+        raise UserError(f"{path} is not a valid private network key", hint) from None
     return decoded
 
 

@@ -1,1 +1,1 @@
-"""Backs up a machine to one archive, and restores it. The daemon does not import this."""
+"""Backup of a machine to a single archive, and restore. The daemon does not import this package."""

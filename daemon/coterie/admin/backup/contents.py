@@ -1,10 +1,10 @@
-"""The contents of a backup, in the order in which they are written.
+"""The contents of a backup archive, in the order in which they are written.
 
-    backup.json       first: the format, and what the archive is of
+    backup.json       the manifest: format, peer and coterie
     settings.yaml     the settings file, if there is one
-    data/...          files of the data directory, by the names that they have there
+    data/...          files of the data directory, under their relative paths
 
-Databases come before blobs: each blob that a copied database names was there already.
+Databases are copied before blobs, so every blob that a copied database references already existed.
 """
 
 import os
@@ -53,14 +53,14 @@ REMADE: Final = frozenset(
         "executions/work",
     }
 )
-"""Files that the daemon makes again, fetches again, or needs only while it runs."""
+"""Files that the daemon regenerates, fetches again, or needs only while it runs."""
 _LEFTOVERS: Final = ("-wal", "-shm", "-journal", ".backup", ".part", ".lock")
 _DATABASE: Final = ".db"
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The description of an archive. `data_dir` is what the settings name, or ""."""
+    """The metadata of an archive. `data_dir` is the value of that setting, or "" if it is not set."""
 
     version: str
     made: str
@@ -70,50 +70,51 @@ class Manifest:
     with_files: bool
 
     def document(self) -> dict[str, Any]:
-        """The manifest as it is written."""
+        """Return the manifest as a JSON document."""
         return {"format": FORMAT, **{name: getattr(self, name) for name in self.__slots__}}
 
 
 def manifest_of(value: object) -> Manifest:
-    """Reads a document of this format. Raises BadMessage."""
-    f = Fields(value, MANIFEST)
-    if f.raw("format") != FORMAT:
-        raise BadMessage("it has another format")
-    version, made, peer, coterie_name = (f.text(name) for name in ("version", "made", "peer", "coterie_name"))
-    return Manifest(version, made, peer, coterie_name, f.text("data_dir", 4096), f.flag("with_files"))
+    """Parse a manifest document. Raise BadMessage if it is invalid."""
+    fields = Fields(value, MANIFEST)
+    if fields.raw("format") != FORMAT:
+        raise BadMessage("unsupported format")
+    version, made, peer, coterie_name = (fields.text(name) for name in ("version", "made", "peer", "coterie_name"))
+    return Manifest(version, made, peer, coterie_name, fields.text("data_dir", 4096), fields.flag("with_files"))
 
 
 def databases_of(data_dir: Path) -> list[str]:
-    """The names of all databases; the clock's is the last, so that it has all that others speak of."""
+    """Return the names of the databases. The event store is last, so its copy has every event the others refer to."""
     names = [name for name in os.listdir(data_dir) if is_database(name) and _is_kept(name)]
     return sorted(names, key=lambda name: (name == STORE_FILE, name))
 
 
 def files_of(data_dir: Path, with_files: bool) -> Iterator[str]:
-    """The names of other files: small ones, then with `with_files` all that is in folders.
+    """Yield the other top-level files and, if `with_files` is set, the files in subdirectories.
 
-    Databases come last: what moves into one meanwhile was copied as a file, or is in its copy.
+    Nested databases come last, so data that moves into one during the backup is in either the copied file or the copied
+    database.
     """
-    folders: list[str] = []
+    directories: list[str] = []
     for name in sorted(os.listdir(data_dir)):
         if _is_kept(name) and not is_database(name):
             mode = (data_dir / name).lstat().st_mode
             if stat.S_ISREG(mode):
                 yield name
             elif stat.S_ISDIR(mode):
-                folders.append(name)
-    inside = [name for folder in folders if with_files for name in _below(data_dir, folder)]
-    yield from sorted(inside, key=is_database)
+                directories.append(name)
+    nested_files = [name for directory in directories if with_files for name in _below(data_dir, directory)]
+    yield from sorted(nested_files, key=is_database)
 
 
 def is_database(name: str) -> bool:
-    """Has a file to be copied as of one moment?"""
+    """Return whether the file is a database, which must be copied as a consistent snapshot."""
     return name.endswith(_DATABASE)
 
 
-def _below(data_dir: Path, folder: str) -> Iterator[str]:
-    for entry in sorted(os.scandir(data_dir / folder), key=lambda entry: entry.name):
-        name = f"{folder}/{entry.name}"
+def _below(data_dir: Path, directory: str) -> Iterator[str]:
+    for entry in sorted(os.scandir(data_dir / directory), key=lambda entry: entry.name):
+        name = f"{directory}/{entry.name}"
         if not _is_kept(name):
             continue
         if entry.is_dir(follow_symlinks=False):
@@ -130,33 +131,37 @@ READABLE: Final = 0o644
 
 
 def settings_path() -> Path:
-    """The settings file that a daemon of this user reads, or would read."""
-    if named := os.environ.get(CONFIG_VARIABLE):
-        return Path(named)
-    usual = tuple(usual_config_files())
-    return next((path for path in usual if path.exists()), SYSTEM_CONFIG if os.geteuid() == 0 else usual[0])
+    """Return the path from which this user's daemon reads its settings. The file may not exist."""
+    if configured_path := os.environ.get(CONFIG_VARIABLE):
+        return Path(configured_path)
+    default_paths = tuple(usual_config_files())
+    return next(
+        (path for path in default_paths if path.exists()), SYSTEM_CONFIG if os.geteuid() == 0 else default_paths[0]
+    )
 
 
-def require_own(data_dir: Path, machines: Path = SYSTEM_DATA_DIR) -> None:
-    """Raises UserError where this user has no daemon, and may have meant that of the machine."""
-    if machines != data_dir and machines.exists() and not (data_dir / FOUNDING_FILE).exists():
-        raise UserError(f"{data_dir} belongs to no coterie", "for the daemon of the machine, put sudo before it")
+def require_own(data_dir: Path, system_data_dir: Path = SYSTEM_DATA_DIR) -> None:
+    """Raise UserError if this user has no daemon and probably meant the system daemon."""
+    if system_data_dir != data_dir and system_data_dir.exists() and not (data_dir / FOUNDING_FILE).exists():
+        raise UserError(
+            f"{data_dir} does not belong to a coterie", "to use the system daemon, run this command with sudo"
+        )
 
 
 def data_dir_of(manifest: Manifest) -> Path:
-    """The folder in which the daemon will look for its data once the settings of the backup are back."""
+    """Return the data directory that the daemon will use once the backup's settings are restored."""
     return Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or manifest.data_dir or default_data_dir())
 
 
 def put_settings(content: bytes, path: Path) -> str:
-    """Writes the settings file, keeps another one that was there beside it, and tells what it did."""
+    """Write the settings file and return a summary. An existing file with other content is renamed to `*.old`."""
     if path.exists() and path.read_bytes() == content:
         return ""
-    done = f"wrote {path}"
+    summary = f"wrote {path}"
     if path.exists():
-        old = path.with_name(f"{path.name}.old")
-        path.replace(old)
-        done = f"{done}; what was there is {old} now"
+        old_path = path.with_name(f"{path.name}.old")
+        path.replace(old_path)
+        summary = f"{summary}; the previous file is now {old_path}"
     path.parent.mkdir(parents=True, exist_ok=True)
     write_file_durably(path, content, READABLE)
-    return done
+    return summary

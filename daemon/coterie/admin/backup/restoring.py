@@ -1,4 +1,4 @@
-"""Brings a backup back: all of it is unpacked and checked beside the data that is there, and only then put in place."""
+"""Restores a backup. The archive is extracted and validated in a staging directory before any data is replaced."""
 
 import gzip
 import json
@@ -31,7 +31,7 @@ _REPLACED: Final = ".replaced"
 
 
 class BadArchive(UserError):
-    """The file is no backup, or not as it was written."""
+    """The file is not a backup, or is corrupt."""
 
     code = "bad-archive"
     exit_code = 65
@@ -41,7 +41,8 @@ class BadArchive(UserError):
 class Restored:
     """The result of restoring a backup.
 
-    `settings` is the content of the settings file, None where the backup has none. `has_moved`: the key was not here.
+    `settings` is the content of the settings file, or None if the backup has none. `is_new_machine` is true if the data
+    directory did not already contain the backup's key.
     """
 
     manifest: Manifest
@@ -50,12 +51,12 @@ class Restored:
 
 
 def read_manifest(archive: Path) -> Manifest:
-    """Reads the description of an archive. Raises UserError."""
+    """Read the manifest of an archive. Raise UserError if it is unreadable or invalid."""
     with _opened(archive) as tar:
         first = tar.next()
         file = tar.extractfile(first) if first and first.name == MANIFEST and first.isfile() else None
         if file is None:
-            raise BadMessage(f"it does not begin with {MANIFEST}")
+            raise BadMessage(f"the first entry is not {MANIFEST}")
         document: object = json.loads(file.read(MANIFEST_BYTES_MAX))
         if isinstance(document, dict):
             require_known_format(archive, document.get("format"), FORMAT)
@@ -63,14 +64,14 @@ def read_manifest(archive: Path) -> Manifest:
 
 
 def restore_backup(archive: Path, data_dir: Path, replace: bool) -> Restored:
-    """Puts what the archive holds into `data_dir`; with `replace` also where a coterie's data are.
+    """Restore the archive into `data_dir`. Existing coterie data is overwritten only if `replace` is set.
 
-    Raises UserError; what was there is untouched then.
+    Raise UserError on failure, leaving the existing data untouched.
     """
     if not replace and any((data_dir / name).exists() for name in (FOUNDING_FILE, STORE_FILE)):
         raise UserError(
-            f"{data_dir} belongs to a coterie already",
-            "--replace removes its key, history and secrets for good; `coterie backup` would keep them",
+            f"{data_dir} already belongs to a coterie",
+            "--replace permanently deletes its key, history and secrets; save them first with `coterie backup`",
         )
     manifest = read_manifest(archive)
     with instance_lock(data_dir), _new_folder(data_dir / _UNPACKED) as unpacked:
@@ -79,20 +80,22 @@ def restore_backup(archive: Path, data_dir: Path, replace: bool) -> Restored:
         if os.geteuid() == 0:  # the daemon may run as another user
             _give_to_owner(data_dir)
         settings, key = unpacked / SETTINGS, data_dir / IDENTITY_FILE
-        has_moved = not key.exists() or key.read_bytes() != (unpacked / DATA / IDENTITY_FILE).read_bytes()
-        restored = Restored(manifest, settings.read_bytes() if settings.exists() else None, has_moved)
+        is_new_machine = not key.exists() or key.read_bytes() != (unpacked / DATA / IDENTITY_FILE).read_bytes()
+        result = Restored(manifest, settings.read_bytes() if settings.exists() else None, is_new_machine)
         _put_in_place(unpacked / DATA, data_dir)
-    return restored
+    return result
 
 
 @contextmanager
 def _opened(archive: Path) -> Generator[tarfile.TarFile]:
-    """The archive, read to its end and its checksum when the context is left without an error."""
+    """Open the archive. On a clean exit, read it to the end so that gzip verifies the checksum."""
     with ExitStack() as stack:
         try:
             stream = stack.enter_context(gzip.open(archive))
         except OSError as error:
-            raise UserError(f"{archive} can't be read: {error.strerror}", "name what `coterie backup` wrote") from None
+            raise UserError(
+                f"cannot read {archive}: {error.strerror}", "specify a file written by `coterie backup`"
+            ) from None
         with _damages(archive), tarfile.open(fileobj=stream, mode="r:") as tar:
             yield tar
             while stream.read(READ_BYTES):
@@ -104,14 +107,14 @@ def _damages(archive: Path) -> Generator[None]:
     try:
         yield
     except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, BadMessage, ValueError) as error:
-        raise BadArchive(f"{archive} is damaged, or no backup of coterie: {error}", "try another backup") from None
+        raise BadArchive(f"{archive} is corrupt or is not a coterie backup: {error}", "try another backup") from None
 
 
 @contextmanager
 def _new_folder(path: Path) -> Iterator[Path]:
-    """An empty folder that is gone afterwards."""
+    """Create an empty directory and delete it on exit."""
     with disk_errors(path):
-        shutil.rmtree(path, ignore_errors=True)  # of a restoration that was killed
+        shutil.rmtree(path, ignore_errors=True)  # left over from an interrupted restore
         path.mkdir(mode=0o700)
         try:
             yield path
@@ -119,16 +122,16 @@ def _new_folder(path: Path) -> Iterator[Path]:
             shutil.rmtree(path)
 
 
-def _unpack(archive: Path, folder: Path) -> None:
-    """Writes ordinary files below `folder`, for their owner alone; whatever else is in an archive is refused."""
+def _unpack(archive: Path, directory: Path) -> None:
+    """Extract regular files into `directory`, accessible only to their owner. Reject any other entry."""
     with _opened(archive) as tar:
         for member in tar:
             name = PurePosixPath(member.name)
-            known = member.name in (MANIFEST, SETTINGS) or name.parts[:1] == (DATA,)
-            if not known or ".." in name.parts or str(name) != member.name or not member.isfile():
-                raise BadMessage(f"{member.name!r} is nothing that a backup holds")
-            file, path = tar.extractfile(member), folder / name
-            assert file is not None  # it is an ordinary one
+            is_expected = member.name in (MANIFEST, SETTINGS) or name.parts[:1] == (DATA,)
+            if not is_expected or ".." in name.parts or str(name) != member.name or not member.isfile():
+                raise BadMessage(f"unexpected entry {member.name!r}")
+            file, path = tar.extractfile(member), directory / name
+            assert file is not None  # the member is a regular file
             with open(_create(path), "wb") as copy:
                 shutil.copyfileobj(file, copy, READ_BYTES)
                 copy.flush()
@@ -136,7 +139,7 @@ def _unpack(archive: Path, folder: Path) -> None:
 
 
 def _give_to_owner(data_dir: Path) -> None:
-    """Gives what was written here to whom the directory belongs."""
+    """Give the extracted files and the lock file the same owner as the data directory."""
     owner = data_dir.stat()
     for path in (data_dir / "lock", *(data_dir / _UNPACKED).rglob("*")):
         os.chown(path, owner.st_uid, owner.st_gid)
@@ -149,13 +152,13 @@ def _create(path: Path) -> int:
                 parent.mkdir(mode=0o700)
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except (FileExistsError, NotADirectoryError):
-        raise BadMessage(f"{path.name!r} stands there twice") from None
+        raise BadMessage(f"duplicate entry {path.name!r}") from None
 
 
 def _check(archive: Path, data: Path) -> None:
-    """Raises UserError where the daemon could not start with these data."""
+    """Raise UserError if the daemon could not start with this data."""
     if missing := [name for name in (IDENTITY_FILE, FOUNDING_FILE, STORE_FILE) if not (data / name).exists()]:
-        raise BadArchive(f"{archive} lacks {', '.join(missing)}", "try another backup")
+        raise BadArchive(f"{archive} is missing {', '.join(missing)}", "try another backup")
     read_founding(data, load_identity(data / IDENTITY_FILE))
     KeptValues.below(data, lambda: 0)
     WatchList(data / "repositories.json")
@@ -167,22 +170,23 @@ def _check(archive: Path, data: Path) -> None:
 def _check_database(path: Path, migrations: tuple[Migration, ...]) -> None:
     with failures_of(path), closing(sqlite3.connect(path)) as database:
         refuse_newer(database, path, migrations)
-        finding: str = database.execute("PRAGMA quick_check(1)").fetchone()[0]
-        if finding != "ok":
-            raise damaged(path, finding)
+        check_result: str = database.execute("PRAGMA quick_check(1)").fetchone()[0]
+        if check_result != "ok":
+            raise damaged(path, check_result)
 
 
-def _put_in_place(new: Path, data_dir: Path) -> None:
-    """Swaps the files. Without its founding no daemon starts, so that one goes first and comes last.
+def _put_in_place(staging_dir: Path, data_dir: Path) -> None:
+    """Replace the files of `data_dir` with the staged ones.
 
-    Folders that the backup lacks stay: blobs and logs are never wrong, only too many.
+    The membership record is removed first and restored last, because no daemon starts without it. Directories that are
+    not in the backup are kept: extra blobs and logs are harmless.
     """
-    coming = os.listdir(new)
+    incoming = os.listdir(staging_dir)
     with _new_folder(data_dir / _REPLACED) as replaced:
-        going = [each.name for each in os.scandir(data_dir) if each.name in coming or not each.is_dir()]
-        for name in sorted(set(going) - {"lock"}, key=lambda name: name != FOUNDING_FILE):
+        outgoing = [entry.name for entry in os.scandir(data_dir) if entry.name in incoming or not entry.is_dir()]
+        for name in sorted(set(outgoing) - {"lock"}, key=lambda name: name != FOUNDING_FILE):
             (data_dir / name).rename(replaced / name)
             sync_directory(data_dir)
-        for name in sorted(coming, key=lambda name: name == FOUNDING_FILE):
-            (new / name).rename(data_dir / name)
+        for name in sorted(incoming, key=lambda name: name == FOUNDING_FILE):
+            (staging_dir / name).rename(data_dir / name)
             sync_directory(data_dir)

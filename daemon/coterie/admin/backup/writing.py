@@ -1,4 +1,4 @@
-"""Writes a backup; a daemon may go on meanwhile."""
+"""Creates a backup. The daemon may keep running meanwhile."""
 
 import json
 import os
@@ -22,29 +22,31 @@ from coterie.system.disk import disk_errors
 from coterie_protocols.errors import UserError
 
 GZIP_LEVEL: Final = 1
-"""Most of the bytes are blobs, which are compressed already."""
+"""A low level, because most of the data is blobs, which are already compressed."""
 
 
 def write_backup(data_dir: Path, settings: SettingsFile, archive: Path, with_files: bool, made: str) -> Manifest:
-    """Writes `archive`, mode 0600, whole or not at all. `made` is the time. Raises UserError."""
+    """Write `archive` atomically with mode 0600. Raise UserError on failure."""
     require_founding(data_dir)
-    founding = read_founding(data_dir, load_identity(data_dir / IDENTITY_FILE))
+    membership = read_founding(data_dir, load_identity(data_dir / IDENTITY_FILE))
     archive = _checked(archive, data_dir)
-    said = str(settings.values.get("data_dir", ""))
-    manifest = Manifest(version("coterie"), made, founding.peer, founding.coterie_name, said, with_files)
-    with _folder_beside(archive) as folder:
-        draft = folder / "archive"
+    data_dir_setting = str(settings.values.get("data_dir", ""))
+    manifest = Manifest(
+        version("coterie"), made, membership.peer, membership.coterie_name, data_dir_setting, with_files
+    )
+    with _folder_beside(archive) as temp_dir:
+        draft = temp_dir / "archive"
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             with tarfile.open(fileobj=file, mode="w:gz", compresslevel=GZIP_LEVEL) as tar:
                 _add_text(tar, MANIFEST, json.dumps(manifest.document(), indent=1).encode())
                 if settings.path.is_file():
                     _add(tar, settings.path, SETTINGS)
                 for name in databases_of(data_dir):
-                    _add(tar, _snapshot(data_dir / name, folder), f"{DATA}/{name}")
+                    _add(tar, _snapshot(data_dir / name, temp_dir), f"{DATA}/{name}")
                 for name in files_of(data_dir, with_files):
-                    with suppress(FileNotFoundError):  # removed since it was listed: nothing that was copied needs it
+                    with suppress(FileNotFoundError):  # deleted since it was listed, so no copied database needs it
                         path = data_dir / name
-                        _add(tar, _snapshot(path, folder) if is_database(name) else path, f"{DATA}/{name}")
+                        _add(tar, _snapshot(path, temp_dir) if is_database(name) else path, f"{DATA}/{name}")
             file.flush()
             os.fsync(file.fileno())
         draft.replace(archive)
@@ -54,27 +56,27 @@ def write_backup(data_dir: Path, settings: SettingsFile, archive: Path, with_fil
 def _checked(archive: Path, data_dir: Path) -> Path:
     archive = archive.absolute()
     if archive.is_dir():
-        raise UserError(f"{archive} is a directory", f"name a file: {archive / 'coterie.tar.gz'}")
+        raise UserError(f"{archive} is a directory", f"specify a file, such as {archive / 'coterie.tar.gz'}")
     if not archive.parent.is_dir():
-        raise UserError(f"there is no directory {archive.parent}", "make it, or name another place")
+        raise UserError(f"directory {archive.parent} does not exist", "create it, or choose another path")
     if archive.parent.resolve().is_relative_to(data_dir.resolve()):
-        raise UserError(f"{archive} would lie in what is backed up", "name a place outside, best on another disk")
+        raise UserError(f"{archive} is inside the data directory", "choose a path outside it, ideally on another disk")
     return archive
 
 
 @contextmanager
 def _folder_beside(archive: Path) -> Iterator[Path]:
-    """A folder of one's own on the disk of the archive."""
+    """Create a temporary directory on the same file system as the archive."""
     with (
         disk_errors(archive.parent),
-        TemporaryDirectory(prefix=f".{archive.name}.", dir=archive.parent, ignore_cleanup_errors=True) as folder,
+        TemporaryDirectory(prefix=f".{archive.name}.", dir=archive.parent, ignore_cleanup_errors=True) as temp_dir,
     ):
-        yield Path(folder)
+        yield Path(temp_dir)
 
 
-def _snapshot(database: Path, folder: Path) -> Path:
-    """A copy as of one moment, whoever writes meanwhile: sqlite.org/backup.html."""
-    copy = folder / database.name
+def _snapshot(database: Path, temp_dir: Path) -> Path:
+    """Make a consistent copy of a database, even during writes. See sqlite.org/backup.html."""
+    copy = temp_dir / database.name
     copy.touch(0o600)
     with (
         failures_of(database),
@@ -82,16 +84,16 @@ def _snapshot(database: Path, folder: Path) -> Path:
         closing(sqlite3.connect(copy)) as target,
     ):
         source.backup(target)
-        target.execute("PRAGMA journal_mode = DELETE")  # one file that is all there is
+        target.execute("PRAGMA journal_mode = DELETE")  # a single file, without a write-ahead log
     return copy
 
 
 def _add(tar: tarfile.TarFile, path: Path, name: str) -> None:
-    """Adds a file as long as it is now: a log may grow while it is read."""
+    """Add a file at its current size, because a log may grow while it is being read."""
     with path.open("rb") as file:
-        found = os.fstat(file.fileno())
+        file_stat = os.fstat(file.fileno())
         entry = tarfile.TarInfo(name)
-        entry.size, entry.mtime, entry.mode = found.st_size, int(found.st_mtime), found.st_mode & 0o777
+        entry.size, entry.mtime, entry.mode = file_stat.st_size, int(file_stat.st_mtime), file_stat.st_mode & 0o777
         tar.addfile(entry, file)
 
 

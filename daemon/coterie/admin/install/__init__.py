@@ -1,1 +1,1 @@
-"""Installs the daemon as a systemd service, of the machine or of one user. The daemon does not import this."""
+"""Installation of the daemon as a system or user systemd service. The daemon does not import this package."""

@@ -1,4 +1,4 @@
-"""Has a new service found or join a coterie, as the user as whom it will run."""
+"""Creates or joins a coterie for a new service, as the user that the service runs as."""
 
 import json
 import os
@@ -13,46 +13,48 @@ from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.membership.invitation import pasted_token_untrusted
 
 
-def membership_of(place: ServicePlace) -> Founding | None:
-    """The coterie of the service, if it has founded or joined one."""
-    if not (place.data_dir / FOUNDING_FILE).exists():
+def membership_of(paths: ServicePlace) -> Founding | None:
+    """Return the service's membership record, or None if it has not created or joined a coterie."""
+    if not (paths.data_dir / FOUNDING_FILE).exists():
         return None
-    return read_founding(place.data_dir, load_identity(place.data_dir / IDENTITY_FILE))
+    return read_founding(paths.data_dir, load_identity(paths.data_dir / IDENTITY_FILE))
 
 
 def certificate_in(token: str) -> Certificate:
-    """The certificate in an invitation. Raises UserError if the text holds none."""
+    """Return the certificate in an invitation token. Raise UserError if the token is invalid."""
     try:
         return pasted_token_untrusted(token).certificate
     except BadMessage as error:
-        raise UserError(f"the invitation can't be used: {error}", "paste what `coterie invite` printed") from None
-
-
-def is_used(founding: Founding, certificate: Certificate) -> bool:
-    """Tells whether this machine has entered by an invitation, or waits to be let in by it.
-
-    Raises UserError where it belongs to another coterie.
-    """
-    if not founding.is_let_in:
-        own = founding.events[-1].ops[0]
-        return isinstance(own, Join) and own.certificate.invite == certificate.invite
-    if certificate.coterie != founding.coterie:
         raise UserError(
-            f"the invitation is to another coterie; this machine belongs to {founding.coterie_name}",
-            "leave that one, with its history and this machine's key: coterie service uninstall --purge",
+            f"invalid invitation: {error}", "paste the complete token printed by `coterie invite`"
+        ) from None
+
+
+def is_used(membership: Founding, certificate: Certificate) -> bool:
+    """Return whether this machine has already joined the invitation's coterie, or has a pending join with it.
+
+    Raise UserError if the machine belongs to another coterie.
+    """
+    if not membership.is_let_in:
+        entry_op = membership.events[-1].ops[0]
+        return isinstance(entry_op, Join) and entry_op.certificate.invite == certificate.invite
+    if certificate.coterie != membership.coterie:
+        raise UserError(
+            f"the invitation is for another coterie; this machine belongs to {membership.coterie_name}",
+            "to leave it and delete its history and this machine's key, run: coterie service uninstall --purge",
         )
     return True
 
 
-def enter(program: Path, place: ServicePlace, token: str | None, name: str) -> str:
-    """Joins the coterie of an invitation, or founds one called `name`; tells in a few words what was done."""
+def enter(program: Path, paths: ServicePlace, token: str | None, name: str) -> str:
+    """Join with `token`, or create a coterie called `name` if there is no token. Return a short summary."""
     command = ["init", "--name", name] if token is None else ["join", "-"]
     account: dict[str, object] = {}
-    if place.account is not None:
-        environ = {"PATH": os.defpath, "HOME": str(place.data_dir), "LANG": "C.UTF-8"}
-        account = {"user": place.account, "group": place.account, "extra_groups": (), "env": environ}
-    ended = subprocess.run(  # type: ignore[call-overload]
-        [program, *command, "--json", "--data-dir", place.data_dir],
+    if paths.account is not None:
+        environ = {"PATH": os.defpath, "HOME": str(paths.data_dir), "LANG": "C.UTF-8"}
+        account = {"user": paths.account, "group": paths.account, "extra_groups": (), "env": environ}
+    process = subprocess.run(  # type: ignore[call-overload]
+        [program, *command, "--json", "--data-dir", paths.data_dir],
         input=(token or "").encode(),
         capture_output=True,
         check=False,
@@ -60,9 +62,9 @@ def enter(program: Path, place: ServicePlace, token: str | None, name: str) -> s
         **account,
     )
     try:
-        said = json.loads(ended.stderr if ended.returncode else ended.stdout)
+        output = json.loads(process.stderr if process.returncode else process.stdout)
     except ValueError:
-        raise UserError(f"{program} {command[0]} failed:\n{ended.stderr.decode(errors='replace').strip()}") from None
-    if ended.returncode:
-        raise UserError(said["error"]["message"], said["error"]["hint"])
-    return f"{'founded' if token is None else 'was invited to'} the coterie {said['coterie_name']}".rstrip()
+        raise UserError(f"{program} {command[0]} failed:\n{process.stderr.decode(errors='replace').strip()}") from None
+    if process.returncode:
+        raise UserError(output["error"]["message"], output["error"]["hint"])
+    return f"{'created' if token is None else 'accepted the invitation to'} coterie {output['coterie_name']}".rstrip()

@@ -1,4 +1,4 @@
-"""The files of a service, and the user as whom it runs, with the subordinate ids by which that runs containers."""
+"""The service's file paths and user account, including the subordinate IDs that containers need."""
 
 import grp
 import os
@@ -24,12 +24,12 @@ from coterie.system.locations import (
 from coterie_protocols.errors import UserError
 
 ACCOUNT: Final = "coterie"
-"""User and group of the machine's daemon. Whoever is in the group may use its control socket."""
+"""The user and group of the system daemon. Members of the group may use its control socket."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServicePlace:
-    """`account` is None where the service runs as the user who installs it."""
+    """The paths of a service. `account` is None for a user service."""
 
     units: Path
     settings: Path
@@ -38,12 +38,12 @@ class ServicePlace:
 
     @property
     def unit(self) -> Path:
-        """The file of the service."""
+        """The unit file."""
         return self.units / UNIT_NAME
 
     @property
     def containers(self) -> Path:
-        """The file that `--containers` adds."""
+        """The drop-in file that `--containers` adds."""
         return self.units / f"{UNIT_NAME}.d" / "containers.conf"
 
 
@@ -51,29 +51,29 @@ MACHINE: Final = ServicePlace(SYSTEM_UNITS, SYSTEM_CONFIG, SYSTEM_DATA_DIR, ACCO
 
 
 def own_place() -> ServicePlace:
-    """The place of a user's own service. Raises UserError where the settings cannot be read."""
+    """Return the paths of the current user's service. Raise UserError if the settings cannot be read."""
     settings = next(iter(usual_config_files()))
     data_dir = data_dir_in(settings) or user_data_dir()
     return ServicePlace(settings.parents[1] / "systemd" / "user", settings, data_dir, None)
 
 
 def data_dir_in(settings: Path) -> Path | None:
-    """The data folder that a settings file names, if it does. Raises UserError."""
+    """Return the `data_dir` of a settings file, or None if it is not set. Raise UserError if the file is invalid."""
     from coterie.settings.settings_file import read_settings_file
 
-    given = read_settings_file(settings).values.get("data_dir") if settings.exists() else None
-    return Path(str(given)).expanduser() if given else None
+    value = read_settings_file(settings).values.get("data_dir") if settings.exists() else None
+    return Path(str(value)).expanduser() if value else None
 
 
 SUBORDINATE_FILES: Final = (Path("/etc/subuid"), Path("/etc/subgid"))
 _END_S_MAX: Final = 5.0
 _SUBORDINATES: Final = 65_536
-"""As many ids as an image may have owners of files."""
+"""Enough IDs for every file owner in a container image."""
 _SUBORDINATES_FROM: Final = 100_000
 
 
 def make_account() -> bool:
-    """Makes the user and the group; False where both are there."""
+    """Create the user and group. Return False if both already exist."""
     if _is_known(pwd.getpwnam) and _is_known(grp.getgrnam):
         return False
     _run(["systemd-sysusers", str(find_units_dir() / "coterie.sysusers.conf")])
@@ -81,17 +81,17 @@ def make_account() -> bool:
 
 
 def make_home(home: Path) -> None:
-    """The data directory, for the account alone. What root put there, say by `sudo coterie join`, is given to it."""
+    """Create the account's private data directory, and chown files that root created, e.g. with `sudo coterie join`."""
     account = pwd.getpwnam(ACCOUNT)
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(path.lstat().st_uid == 0 for path in (home, *home.iterdir())):
         for path in (home, *home.rglob("*")):
-            if path.lstat().st_uid == 0:  # podman keeps files there that belong to others
+            if path.lstat().st_uid == 0:  # podman stores files owned by subordinate IDs here
                 os.chown(path, account.pw_uid, account.pw_gid, follow_symlinks=False)
 
 
 def give_subordinates() -> bool:
-    """Lets the account have the users and groups of an image, by ids that nobody else has; False where it may."""
+    """Allocate an unused range of subordinate user and group IDs. Return False if the account already has one."""
     lines = [line.split(":") for file in SUBORDINATE_FILES if file.exists() for line in file.read_text().splitlines()]
     ranges = [(line[0], int(line[1]) + int(line[2])) for line in lines if len(line) == 3]
     if any(name == ACCOUNT for name, _ in ranges):
@@ -103,13 +103,15 @@ def give_subordinates() -> bool:
 
 
 def remove_account() -> None:
-    """Removes the user with what it still runs, and the group, which userdel leaves where it has other members."""
+    """Kill the user's processes, then delete the user and the group. userdel keeps a group that has other members."""
     if _is_known(pwd.getpwnam):
-        left = [each for each in psutil.process_iter(["username"]) if each.info["username"] == ACCOUNT]
-        for process in left:  # podman leaves one in the session of who called it
+        processes = [
+            candidate for candidate in psutil.process_iter(["username"]) if candidate.info["username"] == ACCOUNT
+        ]
+        for process in processes:  # podman leaves a process in its caller's session
             with suppress(psutil.NoSuchProcess):
                 process.kill()
-        psutil.wait_procs(left, _END_S_MAX)
+        psutil.wait_procs(processes, _END_S_MAX)
         _run(["userdel", ACCOUNT])
     if _is_known(grp.getgrnam):
         _run(["groupdel", ACCOUNT])
@@ -125,8 +127,8 @@ def _is_known(find: Callable[[str], object]) -> bool:
 
 def _run(command: list[str]) -> None:
     try:
-        ended = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+        process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     except FileNotFoundError:
-        raise UserError(f"there is no `{command[0]}` on this machine", f"make the user {ACCOUNT} yourself") from None
-    if ended.returncode:
-        raise UserError(f"{command[0]} failed: {ended.stderr.strip()}", "mend that, and repeat the command")
+        raise UserError(f"`{command[0]}` is not installed", f"create the user {ACCOUNT} manually") from None
+    if process.returncode:
+        raise UserError(f"{command[0]} failed: {process.stderr.strip()}", "fix the problem and run the command again")

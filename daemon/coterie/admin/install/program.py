@@ -1,6 +1,6 @@
-"""Finds the program that a service is to start, and copies it where the machine's service can reach it.
+"""Locates the program for the service, and copies it to where the system service can run it.
 
-That service sees no homes, and must not run files that ordinary users can change.
+The system service cannot access home directories, and must not run files that unprivileged users can modify.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from coterie_protocols.errors import NotFound, UserError
 
 HOME: Final = Path("/opt/coterie")
 MARK: Final = "made-by-coterie-service-install"
-"""Tells the state of what was copied. An environment without it was made by somebody else, who may remove it."""
+"""Holds the fingerprint of the copied files. A directory without it is managed by someone else and is never removed."""
 LINK: Final = Path("/usr/local/bin/coterie")
 _UNSEEN: Final = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))
 _OTHERS: Final = (Path("/usr/bin/coterie"), Path("/bin/coterie"))
@@ -33,53 +33,60 @@ _COMMAND: Final = "#!{python}\nfrom coterie.cli.main import main\n\nmain()\n"
 
 
 def this_program() -> Path:
-    """The command `coterie` of the installation that runs now. Raises NotFound."""
+    """Return the `coterie` executable of the running installation. Raise NotFound if there is none."""
     for path in (Path(sys.argv[0]), Path(sys.prefix, "bin", "coterie")):
         if path.name == "coterie" and os.access(path, os.X_OK):
             return path.resolve()
-    raise NotFound(f"there is no command `coterie` in {sys.prefix}", "install it: pipx install .")
+    raise NotFound(f"`coterie` executable not found in {sys.prefix}", "install it: pipx install .")
 
 
 def is_for_all() -> bool:
-    """Tells whether the machine's service can run this installation where it lies, and root alone can change it."""
+    """Return whether the system service can run this installation in place and only root can modify it."""
     packages = (module.__path__[0] for module in (coterie, coterie_protocols))
-    places = [Path(each).resolve() for each in (sys.prefix, sys.base_prefix, *packages)]
-    return all(each.stat().st_uid == 0 and not _is_unseen(each) for each in places)
+    paths = [Path(path).resolve() for path in (sys.prefix, sys.base_prefix, *packages)]
+    return all(path.stat().st_uid == 0 and not _is_unseen(path) for path in paths)
 
 
-def copy_program(home: Path = HOME) -> bool:
-    """Copies this installation, with what it needs and no more; False where just that is there already."""
-    archive = _archive()
-    files = dict(_files()) if archive is None else {path.relative_to(archive): path for path in archive.rglob("*")}
-    mark = _state_of(files)
-    if (home / MARK).exists() and (home / MARK).read_text(encoding="utf-8") == mark:
+def copy_program(install_dir: Path = HOME) -> bool:
+    """Copy this installation and its dependencies. Return False if an identical copy already exists."""
+    bundle_dir = _archive()
+    files = (
+        dict(_files()) if bundle_dir is None else {path.relative_to(bundle_dir): path for path in bundle_dir.rglob("*")}
+    )
+    fingerprint = _state_of(files)
+    if (install_dir / MARK).exists() and (install_dir / MARK).read_text(encoding="utf-8") == fingerprint:
         return False
-    new, old = home.with_name(f".{home.name}-new"), home.with_name(f".{home.name}-old")
-    for left in (new, old):
-        shutil.rmtree(left, ignore_errors=True)
-    if archive is None:
-        subprocess.run([_python(), "-m", "venv", "--without-pip", new], check=True)
-        _fill(next(new.glob("lib/python3*/site-packages")), files)
-        (new / "bin" / "coterie").write_text(_COMMAND.format(python=home / "bin" / "python"), encoding="utf-8")
-        (new / "bin" / "coterie").chmod(0o755)
+    new_dir, old_dir = (
+        install_dir.with_name(f".{install_dir.name}-new"),
+        install_dir.with_name(f".{install_dir.name}-old"),
+    )
+    for leftover in (new_dir, old_dir):
+        shutil.rmtree(leftover, ignore_errors=True)
+    if bundle_dir is None:
+        subprocess.run([_python(), "-m", "venv", "--without-pip", new_dir], check=True)
+        _fill(next(new_dir.glob("lib/python3*/site-packages")), files)
+        (new_dir / "bin" / "coterie").write_text(
+            _COMMAND.format(python=install_dir / "bin" / "python"), encoding="utf-8"
+        )
+        (new_dir / "bin" / "coterie").chmod(0o755)
     else:
-        shutil.copytree(archive, new)
-    (new / MARK).write_text(mark, encoding="utf-8")
-    if home.exists():
-        home.rename(old)
-    new.rename(home)
-    shutil.rmtree(old, ignore_errors=True)
+        shutil.copytree(bundle_dir, new_dir)
+    (new_dir / MARK).write_text(fingerprint, encoding="utf-8")
+    if install_dir.exists():
+        install_dir.rename(old_dir)
+    new_dir.rename(install_dir)
+    shutil.rmtree(old_dir, ignore_errors=True)
     return True
 
 
 def _archive() -> Path | None:
-    """The folder of an unpacked archive of `make package`, which brings a Python of its own, if this runs from one."""
+    """Return the extracted `make package` archive that this process runs from, if any. It bundles its own Python."""
     python = Path(sys.base_prefix)
     return python.parent if python.name == "python" and (python.parent / "bin" / "coterie").exists() else None
 
 
 def _fill(packages: Path, files: Mapping[Path, Path]) -> None:
-    """Copies files for all to read, and compiles what has not been compiled: nobody can do so later."""
+    """Copy files as world-readable and byte-compile them, because the service cannot write there later."""
     for target, path in files.items():
         (packages / target).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(path, packages / target)
@@ -88,23 +95,23 @@ def _fill(packages: Path, files: Mapping[Path, Path]) -> None:
 
 
 def _state_of(files: Mapping[Path, Path]) -> str:
-    """Differs where a file does; what Python compiled when it ran does not count."""
+    """Return a hash of the files' paths, sizes and modification times, ignoring bytecode."""
     sources = {target: path.stat() for target, path in files.items() if path.suffix != ".pyc"}
     lines = [f"{target} {stat.st_size} {stat.st_mtime_ns}" for target, stat in sources.items()]
     return hashlib.sha256("\n".join(sorted(lines)).encode()).hexdigest()
 
 
-def link_program(program: Path, link: Path = LINK, others: Sequence[Path] = _OTHERS) -> bool:
-    """Has `coterie` mean this program for all users, and for sudo; False where it did before.
+def link_program(program: Path, link: Path = LINK, packaged_programs: Sequence[Path] = _OTHERS) -> bool:
+    """Make `coterie` resolve to `program` for all users and for sudo. Return False if nothing changed.
 
-    `others` are what a package installs; a link to an older program would hide them.
+    `packaged_programs` are the paths that a distribution package installs. A stale link would shadow them.
     """
-    is_older = link.is_symlink() and link.resolve() != program
-    if any(path.resolve() == program for path in others):
-        if is_older:
+    is_stale = link.is_symlink() and link.resolve() != program
+    if any(path.resolve() == program for path in packaged_programs):
+        if is_stale:
             link.unlink()
-        return is_older
-    if link.exists() and not is_older:
+        return is_stale
+    if link.exists() and not is_stale:
         return False
     link.unlink(missing_ok=True)
     link.parent.mkdir(parents=True, exist_ok=True)
@@ -112,63 +119,72 @@ def link_program(program: Path, link: Path = LINK, others: Sequence[Path] = _OTH
     return True
 
 
-def remove_program(home: Path = HOME, link: Path = LINK) -> bool:
-    """Removes what `copy_program` made, and the link to it; False where there is nothing of the kind."""
-    if not (home / MARK).exists():
+def remove_program(install_dir: Path = HOME, link: Path = LINK) -> bool:
+    """Remove the copy made by `copy_program`, and its link. Return False if there is no such copy."""
+    if not (install_dir / MARK).exists():
         return False
-    if link.is_symlink() and link.readlink().is_relative_to(home):
+    if link.is_symlink() and link.readlink().is_relative_to(install_dir):
         link.unlink()
-    shutil.rmtree(home)
+    shutil.rmtree(install_dir)
     return True
 
 
 def _is_unseen(path: Path) -> bool:
-    return any(path.is_relative_to(folder) for folder in _UNSEEN)
+    return any(path.is_relative_to(directory) for directory in _UNSEEN)
 
 
 def _python() -> Path:
-    """The interpreter of this installation, or where that lies in a home, the system's of the same version."""
+    """Return this installation's interpreter or, if the service cannot access it, the system's of the same version."""
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    for path in (Path(sys.base_prefix, "bin", version), *(folder / version for folder in _SYSTEM_PATH)):
+    for path in (Path(sys.base_prefix, "bin", version), *(directory / version for directory in _SYSTEM_PATH)):
         if path.exists() and not _is_unseen(path.resolve()):
             return path
     raise UserError(
-        f"the machine's service cannot use the Python in {sys.base_prefix}, which lies in a home",
-        f"install {version} for all users (apt install {version}), or a service of your own: add --user",
+        f"the system service cannot use the Python in {sys.base_prefix} because it is in a home directory",
+        f"install {version} system-wide (apt install {version}), or add --user to install a user service",
     )
 
 
 def _files() -> Iterator[tuple[Path, Path]]:
-    """The files of all packages: the place, from site-packages, and the file. Ours may be installed editable."""
+    """Yield (path relative to site-packages, source path) for every file to copy. Supports editable installs."""
     for module in (coterie, coterie_protocols):
-        folder = Path(module.__path__[0])
-        yield from ((each.relative_to(folder.parent), each) for each in folder.rglob("*") if each.is_file())
+        directory = Path(module.__path__[0])
+        yield from (
+            (source.relative_to(directory.parent), source) for source in directory.rglob("*") if source.is_file()
+        )
     units = find_units_dir()  # outside the package in an editable installation
-    yield from ((PACKAGED_UNITS_DIR / each.relative_to(units), each) for each in units.rglob("*") if each.is_file())
+    yield from (
+        (PACKAGED_UNITS_DIR / source.relative_to(units), source) for source in units.rglob("*") if source.is_file()
+    )
     for package in _needed():
         for file in package.files or ():
-            path, place = Path(str(package.locate_file(file))), Path(file)
-            is_ours = place.parts[0] in ("coterie", "coterie_protocols") or place.suffix == ".pth"
-            is_data = ".." not in place.parts or "share" in place.parts  # the rest are commands
-            if is_data and not is_ours and path.is_file():
-                yield place, path
+            path, target = Path(str(package.locate_file(file))), Path(file)
+            is_coterie_file = target.parts[0] in ("coterie", "coterie_protocols") or target.suffix == ".pth"
+            is_data = (
+                ".." not in target.parts or "share" in target.parts
+            )  # other files outside site-packages are scripts
+            if is_data and not is_coterie_file and path.is_file():
+                yield target, path
 
 
 def _needed() -> list[Distribution]:
-    """This package, those that bring types of steps, and all that they require and that is installed."""
-    wanted = [("coterie", "otel"), *((each.dist.name, "") for each in entry_points(group=_STEP_TYPES) if each.dist)]
-    found: dict[tuple[str, str], Distribution] = {}
-    while wanted:
-        name, extras = wanted.pop()
+    """Return this distribution, step type plugins, and their installed transitive dependencies."""
+    pending = [
+        ("coterie", "otel"),
+        *((entry_point.dist.name, "") for entry_point in entry_points(group=_STEP_TYPES) if entry_point.dist),
+    ]
+    distributions: dict[tuple[str, str], Distribution] = {}
+    while pending:
+        name, extras = pending.pop()
         try:
             package = distribution(name)
         except PackageNotFoundError:
-            continue  # it is for other systems, or for an extra that nobody installed
-        if (package.name, extras) in found:
+            continue  # required only on other platforms, or by an extra that is not installed
+        if (package.name, extras) in distributions:
             continue
-        found[(package.name, extras)] = package
+        distributions[(package.name, extras)] = package
         for requirement in package.requires or ():
             extra, match = _EXTRA.search(requirement), _REQUIREMENT.match(requirement)
             if match and (extra is None or extra[1] in extras.split(",")):
-                wanted.append((match[1], (match[2] or "").replace(" ", "")))
-    return list(found.values())
+                pending.append((match[1], (match[2] or "").replace(" ", "")))
+    return list(distributions.values())

@@ -1,4 +1,4 @@
-"""Speaks to systemd, reports the state of the service, and tells its owner the next steps."""
+"""A systemctl wrapper, the service's status report, and the next steps shown after installation."""
 
 import grp
 import os
@@ -17,50 +17,52 @@ if TYPE_CHECKING:
     from coterie.app.founding import Founding
 
 _BOOTED: Final = Path("/run/systemd/system")
-"""This folder is there while systemd is the first process: sd_booted(3)."""
+"""Exists if the system was booted with systemd. See sd_booted(3)."""
 _LOG_LINES: Final = 8
 
 
 class Systemd:
-    """The manager of the machine's services, or with `user` that of one's own."""
+    """The system service manager or, with `user`, the current user's."""
 
     def __init__(self, user: bool) -> None:
         self._options = ("--user",) if user else ()
         self._log = "--user-unit" if user else "--unit"
 
     def runs(self) -> bool:
-        """False in a container or an image that is being built, where units can be installed and not started."""
+        """Return False in a container or an image build, where units can be installed but not started."""
         return _BOOTED.is_dir()
 
     def call(self, *arguments: str) -> str:
-        """Runs `systemctl` and returns its output. Raises UserError with its complaint."""
-        ended = self._systemctl(*arguments)
-        if ended.returncode:
-            raise UserError(f"systemctl {' '.join(arguments)} failed: {ended.stderr.strip()}", self._hint())
-        return ended.stdout
+        """Run `systemctl` and return its output. Raise UserError with its error message on failure."""
+        process = self._systemctl(*arguments)
+        if process.returncode:
+            raise UserError(f"systemctl {' '.join(arguments)} failed: {process.stderr.strip()}", self._hint())
+        return process.stdout
 
     def properties(self, *names: str) -> dict[str, str]:
-        """Properties of our service; all are empty where systemd knows nothing of it."""
+        """Return properties of the service. All are empty if systemd does not know the unit."""
         lines = self._systemctl("show", UNIT_NAME, f"--property={','.join(names)}").stdout.splitlines()
-        found = dict(line.split("=", 1) for line in lines if "=" in line)
-        return {name: found.get(name, "") for name in names}
+        properties = dict(line.split("=", 1) for line in lines if "=" in line)
+        return {name: properties.get(name, "") for name in names}
 
     def is_active(self) -> bool:
-        """Tells whether our service runs, or tries to."""
+        """Return whether the service is running or starting."""
         return self.properties("ActiveState")["ActiveState"] in ("active", "activating", "reloading")
 
     def start(self, again: bool) -> None:
-        """Starts our service, `again` if it runs already, and waits until it answers. Raises TryLater with its log."""
-        ended = self._systemctl("restart" if again else "start", UNIT_NAME)
-        if ended.returncode == 0:
+        """Start or restart the service and wait until it is ready. Raise TryLater with its log on failure."""
+        process = self._systemctl("restart" if again else "start", UNIT_NAME)
+        if process.returncode == 0:
             return
         log = self._run("journalctl", f"{self._log}={UNIT_NAME}", f"--lines={_LOG_LINES}", "--output=cat")
-        said = log.stdout.strip() or ended.stderr.strip()
-        raise TryLater(f"the service does not start:\n{said}", f"mend that, then: {self.command('restart coterie')}")
+        output = log.stdout.strip() or process.stderr.strip()
+        raise TryLater(
+            f"the service failed to start:\n{output}", f"fix the problem, then run: {self.command('restart coterie')}"
+        )
 
-    def command(self, words: str) -> str:
-        """A line for people to type."""
-        return f"systemctl --user {words}" if self._options else f"sudo systemctl {words}"
+    def command(self, arguments: str) -> str:
+        """Return a systemctl command line for the user to run."""
+        return f"systemctl --user {arguments}" if self._options else f"sudo systemctl {arguments}"
 
     def _systemctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return self._run("systemctl", *self._options, *arguments)
@@ -77,61 +79,75 @@ class Systemd:
                 check=False,
             )
         except FileNotFoundError:
-            raise UserError("this machine has no systemd", "let its own service manager run `coterie up`") from None
+            raise UserError(
+                "systemd is not available on this machine", "configure your service manager to run `coterie up`"
+            ) from None
 
     def _environ(self) -> Mapping[str, str]:
-        """Adds the variable by which the own manager is found: `su` and `sudo -u` lose it."""
+        """Add XDG_RUNTIME_DIR, which is needed to find the user manager and which `su` and `sudo -u` drop."""
         return {"XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}", **os.environ} if self._options else os.environ
 
     def _hint(self) -> str:
         if self._options:
-            return "log in as this user (ssh, or machinectl shell NAME@), not by su or sudo"
+            return "log in as this user with ssh or `machinectl shell NAME@`, not with su or sudo"
         return "see: systemctl status coterie"
 
 
 Step = tuple[str, str]
-"""A command, and what it does."""
+"""A command and its description."""
 
 
-def report_on(place: ServicePlace) -> dict[str, str]:
-    """State and places of the service; empty values do not apply."""
-    start = f"{_sudo(place)}coterie service install{_option(place)}"
-    if not place.unit.exists():
+def report_on(paths: ServicePlace) -> dict[str, str]:
+    """Return the service's state and paths. Fields that do not apply are empty."""
+    start = f"{_sudo(paths)}coterie service install{_option(paths)}"
+    if not paths.unit.exists():
         return {"state": "not installed", "start": start}
-    found = Systemd(place.account is None).properties("ActiveState", "StatusText", "UnitFileState", "ConditionResult")
-    state = found["ActiveState"] or "unknown"
+    properties = Systemd(paths.account is None).properties(
+        "ActiveState", "StatusText", "UnitFileState", "ConditionResult"
+    )
+    state = properties["ActiveState"] or "unknown"
     return {
         "state": state,
         "start": "" if state == "active" else start,
-        "status": found["StatusText"] if state == "active" else "",
-        "boot": found["UnitFileState"],
-        "unit": str(place.unit),
-        "settings": str(place.settings),
-        "data": str(place.data_dir),
-        "containers": "podman" if place.containers.exists() else "",
-        "users": f"root, and the group {ACCOUNT}: {', '.join(_members()) or 'nobody yet'}" if place.account else "",
+        "status": properties["StatusText"] if state == "active" else "",
+        "boot": properties["UnitFileState"],
+        "unit": str(paths.unit),
+        "settings": str(paths.settings),
+        "data": str(paths.data_dir),
+        "containers": "podman" if paths.containers.exists() else "",
+        "users": f"root and the group {ACCOUNT}: {', '.join(_members()) or 'no members yet'}" if paths.account else "",
     }
 
 
-def next_steps(place: ServicePlace, founding: "Founding | None") -> list[Step]:
-    """The next steps after an installation."""
-    again = f"{_sudo(place)}coterie service install{_option(place)}"
-    if founding is None:
-        return [(again, "founds a coterie and starts the daemon"), (f"{again} --join TOKEN", "joins one instead")]
-    steps = [(f"{_sudo(place)}coterie peer list", "shows the machines of the coterie")]
-    if "admin" in founding.roles:
-        steps = [(f"{_sudo(place)}coterie invite", f"prints a TOKEN; then there: {again} --join TOKEN")]
-        steps.append((f"{_sudo(place)}coterie recovery new", "prints a key for the day when all admins are lost"))
-    person = os.environ.get("SUDO_USER", "root")
-    if place.account is None:
+def next_steps(paths: ServicePlace, membership: "Founding | None") -> list[Step]:
+    """Return the commands to suggest after an installation."""
+    install_command = f"{_sudo(paths)}coterie service install{_option(paths)}"
+    if membership is None:
+        return [
+            (install_command, "creates a coterie and starts the daemon"),
+            (f"{install_command} --join TOKEN", "joins an existing coterie"),
+        ]
+    steps = [(f"{_sudo(paths)}coterie peer list", "lists the machines in the coterie")]
+    if "admin" in membership.roles:
+        steps = [
+            (
+                f"{_sudo(paths)}coterie invite",
+                f"prints a TOKEN; on the new machine, run: {install_command} --join TOKEN",
+            )
+        ]
+        steps.append((f"{_sudo(paths)}coterie recovery new", "prints a key for regaining admin access"))
+    invoking_user = os.environ.get("SUDO_USER", "root")
+    if paths.account is None:
         if not Path("/var/lib/systemd/linger", _own_name()).exists():
             steps.append((f"sudo loginctl enable-linger {_own_name()}", "keeps the daemon running when you log out"))
         return steps
-    if person not in _members():
-        name = "NAME" if person == "root" else person
-        steps.append((f"sudo usermod -aG {ACCOUNT} {name}", "lets a user do without sudo, after a new login"))
-    if shutil.which("podman") and not place.containers.exists():
-        steps.append((f"{again} --containers", "lets jobs use podman, which takes privileges that the service lacks"))
+    if invoking_user not in _members():
+        name = "NAME" if invoking_user == "root" else invoking_user
+        steps.append((f"sudo usermod -aG {ACCOUNT} {name}", "allows use without sudo after the next login"))
+    if shutil.which("podman") and not paths.containers.exists():
+        steps.append(
+            (f"{install_command} --containers", "lets jobs use podman, by granting the service more privileges")
+        )
     return steps
 
 
@@ -146,9 +162,9 @@ def _own_name() -> str:
     return pwd.getpwuid(os.geteuid()).pw_name
 
 
-def _sudo(place: ServicePlace) -> str:
-    return "sudo " if place.account else ""
+def _sudo(paths: ServicePlace) -> str:
+    return "sudo " if paths.account else ""
 
 
-def _option(place: ServicePlace) -> str:
-    return "" if place.account else " --user"
+def _option(paths: ServicePlace) -> str:
+    return "" if paths.account else " --user"

@@ -1,1 +1,1 @@
-"""Starts and stops several real daemons on this machine, for trials and tests. They run as any user's daemon does."""
+"""Runs several real daemons on this machine for experiments and tests. They behave like any user's daemon."""

@@ -1,4 +1,4 @@
-"""The processes of a testnet: started in sessions of their own, stopped without a trace."""
+"""Testnet processes. Each daemon starts in its own session and is stopped together with its descendants."""
 
 import os
 import subprocess
@@ -12,19 +12,19 @@ import psutil
 
 from coterie.admin.testnet.state import PeerState
 
-TERM_TIMEOUT_S = 15.0  # a clean stop takes little more than grace_s, which is ten
+TERM_TIMEOUT_S = 15.0  # a clean shutdown takes slightly longer than grace_s (10 s)
 KILL_TIMEOUT_S = 5.0
 START_TOLERANCE_S = 1.0
 
 
 def neutral_environment() -> dict[str, str]:
-    """The environment less the settings of the user's own daemon, which must not reach these."""
+    """Return the environment without the COTERIE_ variables, which are meant for the user's own daemon."""
     return {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
 
 
 @contextmanager
 def neutral_settings() -> Generator[None]:
-    """Settings that are loaded in this context see the neutral environment."""
+    """Temporarily remove the COTERIE_ variables from the environment, for loading settings."""
     before = dict(os.environ)
     for name in before.keys() - neutral_environment().keys():
         del os.environ[name]
@@ -35,7 +35,7 @@ def neutral_settings() -> Generator[None]:
 
 
 def start_daemon(peer: PeerState, config: Path) -> PeerState:
-    """Starts `coterie up` for a peer, its output in the peer's log; returns the peer with its pid."""
+    """Start `coterie up` with its output redirected to the peer's log. Return the peer with its pid."""
     arguments = [sys.executable, "-m", "coterie.cli", "up", "--data-dir", peer.dir, "--socket", peer.socket]
     arguments += ["--config", str(config), "--name", peer.name]
     with peer.log.open("ab") as log:
@@ -47,41 +47,40 @@ def start_daemon(peer: PeerState, config: Path) -> PeerState:
             env=neutral_environment(),
             start_new_session=True,
         )
-    process.returncode = 0  # it outlives this command on purpose: nobody is to wait for it or warn about it
+    process.returncode = 0  # the daemon outlives this command, so stop Popen from reaping it or warning
     return replace(peer, pid=process.pid, started=psutil.Process(process.pid).create_time())
 
 
 def process_of(peer: PeerState) -> psutil.Process | None:
-    """The living process of a peer; None if it has ended, also when its pid has been given to another."""
+    """Return the peer's process, or None if it has exited, even if its pid has been reused."""
     if not peer.pid:
         return None
     try:
         process = psutil.Process(peer.pid)
-        same = abs(process.create_time() - peer.started) < START_TOLERANCE_S
-        return process if same and process.status() != psutil.STATUS_ZOMBIE else None
+        is_same_process = abs(process.create_time() - peer.started) < START_TOLERANCE_S
+        return process if is_same_process and process.status() != psutil.STATUS_ZOMBIE else None
     except psutil.NoSuchProcess:
         return None
 
 
 def stop_daemons(peers: Sequence[PeerState]) -> tuple[str, ...]:
-    """Stops all, by TERM and where that does not help by KILL, with all that they had started.
+    """Stop the daemons with SIGTERM, then send SIGKILL to any that remain and to their descendants.
 
-    Returns the names of those that had to be killed.
+    Return the names of the daemons that had to be killed.
     """
     daemons = {peer.name: process for peer in peers if (process := process_of(peer)) is not None}
-    family = [child for process in daemons.values() for child in _children(process)]
+    descendants = [child for process in daemons.values() for child in _children(process)]
     for process in daemons.values():
         _signal(process, kill=False)
     _, stuck = psutil.wait_procs(list(daemons.values()), timeout=TERM_TIMEOUT_S)
-    left = [*stuck, *(child for child in family if child.is_running())]
-    for process in left:
+    remaining = [*stuck, *(child for child in descendants if child.is_running())]
+    for process in remaining:
         _signal(process, kill=True)
-    psutil.wait_procs(left, timeout=KILL_TIMEOUT_S)
+    psutil.wait_procs(remaining, timeout=KILL_TIMEOUT_S)
     return tuple(name for name, process in daemons.items() if process in stuck)
 
 
 def last_lines(peer: PeerState, count: int) -> list[str]:
-    """The end of a peer's log."""
     try:
         return peer.log.read_text(errors="replace").splitlines()[-count:]
     except OSError:
@@ -102,4 +101,4 @@ def _signal(process: psutil.Process, kill: bool) -> None:
         else:
             process.terminate()
     except psutil.NoSuchProcess:
-        pass  # gone by itself
+        pass  # already exited

@@ -1,4 +1,4 @@
-"""Starts a testnet and waits until its peers agree; lists it; takes it down."""
+"""Starts a testnet and waits for its peers to converge, describes it, and stops it."""
 
 import json
 import time
@@ -12,12 +12,12 @@ from coterie.client.calls.client import Client, Document
 from coterie_protocols.errors import TryLater, UserError
 
 BASE_TIMEOUT_S = 30.0
-PEER_TIMEOUT_S = 6.0  # every daemon loads its libraries first, and they share the processors
+PEER_TIMEOUT_S = 6.0  # each daemon imports its libraries first, and all share the CPUs
 LOOK_S = 0.1
 LOG_LINES = 8
 COTERIE_NAME = "testnet"
 
-# The same as config/testnet.yaml says: loopback alone, any free port, a lease short enough to watch a takeover.
+# Matches config/testnet.yaml: loopback only, any free port, and a lease short enough to observe a failover.
 SETTINGS: dict[str, object] = {
     "listen": ["/ip4/127.0.0.1/tcp/0"],
     "slots": 2,
@@ -28,29 +28,32 @@ SETTINGS: dict[str, object] = {
 }
 
 PEERS_PER_S: Final = 10
-"""Each hears from so many a second at most: a large testnet would take up the machine by signs of life alone."""
+"""The most heartbeats a peer receives per second. Without a limit, a large testnet would saturate the machine."""
 
 Tell = Callable[[str], None]
 
 
-def start(directory: Path, peers: int, overrides: dict[str, object], tell: Tell) -> TestnetState:
-    """Starts `peers` daemons, lets the first found a coterie and the others join, and waits until all agree.
+def start(directory: Path, peers: int, overrides: dict[str, object], report: Tell) -> TestnetState:
+    """Start `peers` daemons and wait until they converge. The first creates a coterie and the others join it.
 
-    Raises UserError with the end of a log where a daemon fails; then nothing runs any more.
+    If a daemon fails, stop all of them and raise UserError with the tail of its log.
     """
     state = create_state(directory, peers)
     try:
-        return _start(state, overrides, tell, time.monotonic() + BASE_TIMEOUT_S + PEER_TIMEOUT_S * peers)
-    except BaseException:  # also at Ctrl+C: daemons must not outlive who cannot name them
-        left = load_state(directory)
-        stop_daemons(left.peers)
-        if not any(peer.log.exists() for peer in left.peers):
-            left.remove()  # no daemon got as far as having something to say
+        return _start(state, overrides, report, time.monotonic() + BASE_TIMEOUT_S + PEER_TIMEOUT_S * peers)
+    except BaseException:  # includes Ctrl+C: do not leave orphaned daemons behind
+        saved_state = load_state(directory)
+        stop_daemons(saved_state.peers)
+        if not any(peer.log.exists() for peer in saved_state.peers):
+            saved_state.remove()  # no daemon started, so there are no logs to keep
         raise
 
 
 def stop(directory: Path) -> tuple[TestnetState, tuple[str, ...]]:
-    """Stops a testnet and removes what it made; also names the peers that had to be killed. Raises NotFound."""
+    """Stop a testnet and delete its files. Return its state and the names of the peers that had to be killed.
+
+    Raise NotFound if there is no testnet.
+    """
     state = load_state(directory)
     killed = stop_daemons(state.peers)
     state.remove()
@@ -58,41 +61,41 @@ def stop(directory: Path) -> tuple[TestnetState, tuple[str, ...]]:
 
 
 def describe(state: TestnetState) -> Document:
-    """The testnet as coterie.testnet/1: what is known of each peer now."""
+    """Return the current status of each peer as a coterie.testnet/1 document."""
     return {"schema": "coterie.testnet/1", "dir": str(state.dir), "peers": [_peer(peer) for peer in state.peers]}
 
 
 def alive_client(state: TestnetState) -> Client:
-    """The client of the first peer that lives. Raises TryLater."""
+    """Return a client for the first running peer. Raise TryLater if there is none."""
     for peer in state.peers:
         if process_of(peer) is not None:
             return Client(Path(peer.socket))
-    raise TryLater(f"no peer of the testnet in {state.dir} is alive", "take it down: coterie testnet down")
+    raise TryLater(f"no peer of the testnet in {state.dir} is running", "remove it with: coterie testnet down")
 
 
-def _start(state: TestnetState, overrides: dict[str, object], tell: Tell, deadline: float) -> TestnetState:
+def _start(state: TestnetState, overrides: dict[str, object], report: Tell, deadline: float) -> TestnetState:
     from coterie.app.founding import found, join
     from coterie.settings.settings import load_settings
 
     config = state.dir / CONFIG_FILE
-    crowded = len(state.peers) > PEERS_PER_S
-    paced = {"presence_interval_s": len(state.peers) / PEERS_PER_S} if crowded else {}
-    config.write_text(json.dumps(SETTINGS | paced | overrides, indent=2) + "\n")  # JSON is YAML
+    is_large = len(state.peers) > PEERS_PER_S
+    rate_limit = {"presence_interval_s": len(state.peers) / PEERS_PER_S} if is_large else {}
+    config.write_text(json.dumps(SETTINGS | rate_limit | overrides, indent=2) + "\n")  # JSON is YAML
     with neutral_settings():
         settings = load_settings(config)
     first, *others = state.peers
-    tell(f"founding a coterie on {first.name}")
+    report(f"creating a coterie on {first.name}")
     state = _launch(state, first, str(found(Path(first.dir), COTERIE_NAME).peer), config)
     _wait_ready(state.peers[:1], deadline)
     if others:
-        tell(f"inviting {len(others)} more")
-        invited = {"roles": ["submit", "work"], "uses": len(others), "valid_s": 3600.0}
-        token = Client(Path(first.socket)).invite(invited)["token"]
+        report(f"inviting {len(others)} more")
+        invitation = {"roles": ["submit", "work"], "uses": len(others), "valid_s": 3600.0}
+        token = Client(Path(first.socket)).invite(invitation)["token"]
         for peer in others:
             joined = join(Path(peer.dir), token, peer.name, settings.offered_labels(), settings.slots)
             state = _launch(state, peer, str(joined.peer), config)
         _wait_ready(state.peers, deadline)
-    tell("waiting until all agree")
+    report("waiting for the peers to converge")
     _wait_agreed(state.peers, deadline)
     return state
 
@@ -104,33 +107,35 @@ def _launch(state: TestnetState, peer: PeerState, peer_id: str, config: Path) ->
 
 def _wait_ready(peers: Sequence[PeerState], deadline: float) -> None:
     for peer in peers:
-        _wait(lambda peer=peer: _answers(peer), peers, deadline, f"{peer.name} does not answer")  # type: ignore[misc]
+        _wait(lambda peer=peer: _answers(peer), peers, deadline, f"{peer.name} did not respond")  # type: ignore[misc]
 
 
 def _wait_agreed(peers: Sequence[PeerState], deadline: float) -> None:
     def agreed() -> bool:
-        seen = [Client(Path(peer.socket)).status() for peer in peers]
-        met = all(each["members"] == len(peers) and each["connected"] == len(peers) - 1 for each in seen)
-        return met and len({each["digest"] for each in seen}) == 1
+        statuses = [Client(Path(peer.socket)).status() for peer in peers]
+        all_connected = all(
+            status["members"] == len(peers) and status["connected"] == len(peers) - 1 for status in statuses
+        )
+        return all_connected and len({status["digest"] for status in statuses}) == 1
 
-    _wait(agreed, peers, deadline, "the peers do not agree")
+    _wait(agreed, peers, deadline, "the peers did not converge")
 
 
-def _wait(done: Callable[[], bool], peers: Sequence[PeerState], deadline: float, complaint: str) -> None:
-    """Asks until it is done: other processes have no other way to tell us."""
+def _wait(done: Callable[[], bool], peers: Sequence[PeerState], deadline: float, message: str) -> None:
+    """Poll until `done` returns true. The daemons have no way to notify this process."""
     while not done():
         dead = next((peer for peer in peers if process_of(peer) is None), None)
         if dead is not None:
-            raise _failure(f"{dead.name} has ended", dead)
+            raise _failure(f"{dead.name} exited", dead)
         if time.monotonic() > deadline:
-            raise _failure(f"{complaint} in time", peers[-1])
+            raise _failure(f"{message} in time", peers[-1])
         time.sleep(LOOK_S)
 
 
-def _failure(complaint: str, peer: PeerState) -> UserError:
+def _failure(message: str, peer: PeerState) -> UserError:
     lines = "".join(f"\n  {line}" for line in last_lines(peer, LOG_LINES))
     return TryLater(
-        f"{complaint}; the end of {peer.log}:{lines or ' (empty)'}",
+        f"{message}; last lines of {peer.log}:{lines or ' (empty)'}",
         f"the logs are kept; remove them with `coterie testnet down --dir {Path(peer.dir).parent}`",
     )
 
@@ -145,13 +150,13 @@ def _answers(peer: PeerState) -> bool:
 
 def _peer(peer: PeerState) -> Document:
     alive = process_of(peer) is not None
-    known: Document = {"digest": None, "events": None, "members": None, "connected": None}
+    status_fields: Document = {"digest": None, "events": None, "members": None, "connected": None}
     if alive:
         try:
             status = Client(Path(peer.socket)).status()
-            known = {key: status.get(key) for key in known}
+            status_fields = {key: status.get(key) for key in status_fields}
         except UserError:
-            pass  # alive and silent: the nulls say so
+            pass  # running but not responding: the fields stay null
     return {
         "name": peer.name,
         "peer": peer.peer,
@@ -159,5 +164,5 @@ def _peer(peer: PeerState) -> Document:
         "alive": alive,
         "socket": peer.socket,
         "dir": peer.dir,
-        **known,
+        **status_fields,
     }

@@ -1,4 +1,4 @@
-"""The files of a testnet, by which another command can find, list and stop it."""
+"""The testnet's state file, which lets later commands find, list and stop it."""
 
 import json
 import os
@@ -18,7 +18,7 @@ PEERS_MAX = 64
 
 @dataclass(frozen=True, slots=True)
 class PeerState:
-    """A daemon; `started` is its process's start in Unix seconds, so that a reused pid is told from it."""
+    """A testnet daemon. `started` is the process start time in Unix seconds, used to detect pid reuse."""
 
     name: str
     dir: str
@@ -35,7 +35,11 @@ class PeerState:
 
 @dataclass(frozen=True, slots=True)
 class TestnetState:
-    """A testnet. `own_dir` tells that the directory is its own to remove, `socket_dir` where sockets had to go."""
+    """A testnet.
+
+    `own_dir` is true if the testnet created `dir` and may delete it. `socket_dir` holds the sockets if paths under
+    `dir` would be too long.
+    """
 
     dir: Path
     own_dir: bool
@@ -43,14 +47,14 @@ class TestnetState:
     peers: tuple[PeerState, ...]
 
     def with_peer(self, peer: PeerState) -> "TestnetState":
-        """The state with that peer changed, saved."""
-        peers = tuple(peer if each.name == peer.name else each for each in self.peers)
+        """Save and return a copy of the state with `peer` updated."""
+        peers = tuple(peer if existing.name == peer.name else existing for existing in self.peers)
         changed = replace(self, peers=peers)
         changed.save()
         return changed
 
     def save(self) -> None:
-        """Writes the state file, whole or not at all."""
+        """Write the state file atomically."""
         document = {
             "schema": SCHEMA,
             "own_dir": self.own_dir,
@@ -62,7 +66,7 @@ class TestnetState:
         temporary.replace(self.dir / STATE_FILE)
 
     def remove(self) -> None:
-        """Removes all that the testnet made, and nothing else: a file that somebody put there keeps its directory."""
+        """Delete the files that the testnet created. The directory is kept if it contains other files."""
         for peer in self.peers:
             shutil.rmtree(peer.dir, ignore_errors=True)
         if self.socket_dir:
@@ -74,34 +78,33 @@ class TestnetState:
 
 
 def default_dir() -> Path:
-    """The usual folder of a testnet."""
     return user_data_dir().with_name("coterie-testnet")
 
 
 def create_state(directory: Path, peers: int) -> TestnetState:
-    """Lays out a new testnet and saves it. Raises UserError where one is already, or the place can't be written."""
+    """Create and save the state of a new testnet. Raise UserError if one exists or the directory is not writable."""
     directory = directory.absolute()
     try:
         own_dir = not directory.exists()
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        # Made exclusively, this file is the lock between two commands that start at once.
+        # Exclusive creation makes this file a lock against concurrent starts.
         os.close(os.open(directory / STATE_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     except FileExistsError:
         raise UserError(
-            f"there is a testnet in {directory} already",
+            f"a testnet already exists in {directory}",
             f"stop it with `coterie testnet down --dir {directory}`, or choose another --dir",
         ) from None
     except OSError as error:
-        raise UserError(f"{directory}: {error.strerror}", "choose another place with --dir") from None
+        raise UserError(f"{directory}: {error.strerror}", "choose another directory with --dir") from None
     names = [f"peer-{number}" for number in range(1, peers + 1)]
     longest = directory / names[-1] / SOCKET_NAME
-    deep = len(os.fsencode(longest)) > SOCKET_PATH_BYTES_MAX
-    socket_dir = tempfile.mkdtemp(prefix="coterie-") if deep else ""
+    is_too_long = len(os.fsencode(longest)) > SOCKET_PATH_BYTES_MAX
+    socket_dir = tempfile.mkdtemp(prefix="coterie-") if is_too_long else ""
     layout = tuple(
         PeerState(
             name,
             str(directory / name),
-            f"{socket_dir}/{name}.sock" if deep else str(directory / name / SOCKET_NAME),
+            f"{socket_dir}/{name}.sock" if is_too_long else str(directory / name / SOCKET_NAME),
         )
         for name in names
     )
@@ -111,7 +114,7 @@ def create_state(directory: Path, peers: int) -> TestnetState:
 
 
 def load_state(directory: Path) -> TestnetState:
-    """The testnet in a directory. Raises NotFound where there is none, UserError where the file is damaged."""
+    """Load a testnet's state. Raise NotFound if there is none, and UserError if the file is corrupt."""
     directory = directory.absolute()
     try:
         text = (directory / STATE_FILE).read_text()
@@ -123,5 +126,5 @@ def load_state(directory: Path) -> TestnetState:
         return TestnetState(directory, document["own_dir"], document["socket_dir"], peers)
     except (ValueError, KeyError, TypeError):
         raise UserError(
-            f"{directory / STATE_FILE} is damaged or still being written", f"look at it, then remove {directory}"
+            f"{directory / STATE_FILE} is corrupt or still being written", f"inspect it, then remove {directory}"
         ) from None

@@ -1,4 +1,4 @@
-"""Calls the routes of the control socket, for commands and for `coterie.Client`.
+"""The low-level client of the control API, used by the CLI and by `coterie.Client`.
 
-It imports the standard library alone, so that it loads fast.
+It imports only the standard library, so that it loads quickly.
 """

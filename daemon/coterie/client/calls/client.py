@@ -1,4 +1,4 @@
-"""The client of the control socket: standard library only, so that a command answers at once."""
+"""The control socket client. It uses only the standard library, so that commands start quickly."""
 
 # mypy: no-warn-return-any
 # The return annotations assign a type to the JSON of each route.
@@ -65,271 +65,271 @@ from coterie.system.locations import client_sockets, may_be_there
 __all__ = ["Client", "DaemonNotRunning", "Document", "Refused", "StreamEnded", "find_client"]
 
 ValueKind = Literal["secret", "variable"]
-VERIFY_TIMEOUT_S = 1800.0  # every stored event is checked again
+VERIFY_TIMEOUT_S = 1800.0  # verifies every stored event
 UPLOAD_TIMEOUT_S = 120.0
-RERUN_TIMEOUT_S = 150.0  # the daemon looks for the source tree at other peers for two minutes
-ARTIFACT_TIMEOUT_S = 150.0  # the daemon looks for it at other peers for two minutes
-GIT_TIMEOUT_S = 300.0  # a repository that is watched for the first time is read as a whole
-ROUND_TIMEOUT_S = 60.0  # a round takes half a minute at most, and one that runs already may have to end before
-BLOB_TIMEOUT_S = 150.0  # the daemon looks for it at other peers for two minutes
-NOTIFY_TIMEOUT_S = 60.0  # the daemon tries each target for three quarters of a minute at most
-REMOVAL_TIMEOUT_S = 120.0  # the daemon looks through old runs for secrets
-DISK_TIMEOUT_S: Final = 600.0  # a disk with a million files is looked through, and some of them are removed
+RERUN_TIMEOUT_S = 150.0  # the daemon searches other peers for the source tree for up to two minutes
+ARTIFACT_TIMEOUT_S = 150.0  # the daemon searches other peers for up to two minutes
+GIT_TIMEOUT_S = 300.0  # a newly watched repository is read in full
+ROUND_TIMEOUT_S = 60.0  # a discovery round takes up to 30 s, and may wait for one in progress
+BLOB_TIMEOUT_S = 150.0  # the daemon searches other peers for up to two minutes
+NOTIFY_TIMEOUT_S = 60.0  # the daemon tries each target for up to 45 s
+REMOVAL_TIMEOUT_S = 120.0  # the daemon scans old runs for secrets
+DISK_TIMEOUT_S: Final = 600.0  # the daemon may scan a million files and delete some
 SIZE_HEADER: Final = "coterie-blob-bytes"
 
 
 class Client(ExecutionCalls, TaskCalls):
-    """Speaks to one daemon. Every call raises `DaemonNotRunning`, `Refused` or another UserError."""
+    """A client for one daemon. Any call may raise `DaemonNotRunning`, `RequestRejected` or another UserError."""
 
     def status(self) -> StatusDocument:
-        """The state of this daemon."""
+        """Return the daemon's status."""
         return self._call("GET", "/v1/status")
 
     def health(self) -> Document:
-        """Answers as soon as the daemon serves (coterie.health/1)."""
+        """Return coterie.health/1. This succeeds as soon as the daemon is serving."""
         return self._call("GET", "/v1/health")
 
     def members(self) -> MembersDocument:
-        """The coterie as this peer sees it."""
+        """Return the members as seen by this peer."""
         return self._call("GET", "/v1/members")
 
     def network(self) -> NetworkDocument:
-        """Tells how this peer and others reach each other."""
+        """Return the connectivity between this peer and the others."""
         return self._call("GET", "/v1/network")
 
     def served_jobs(self, since: str = "") -> ServedJobsDocument:
-        """The jobs that ran on this machine since an RFC 3339 time."""
+        """Return the jobs that ran on this machine since an RFC 3339 time."""
         return self._call("GET", f"/v1/policy/log?{urlencode({'since': since})}")
 
     def checks(self) -> ChecksDocument:
-        """Tells what is well with the daemon and its coterie, what is not, and what helps."""
+        """Return the results of the daemon's health checks, with suggested fixes."""
         return self._call("GET", "/v1/checks")
 
     def github(self) -> DiscoveryDocument:
-        """Tells who looks after repositories on GitHub, Gitea and Forgejo, and how it goes."""
+        """Return which peers poll the repositories on forges, and the polling status."""
         return self._call("GET", "/v1/github")
 
     def notifications(self) -> NotificationsDocument:
-        """The targets of notifications, and their state."""
+        """Return the notification targets and their status."""
         return self._call("GET", "/v1/notifications")
 
     def test_notifications(self) -> NotificationTestDocument:
-        """Sends a message to each target now, and tells what each answers."""
+        """Send a test message to each target and return the results."""
         return self._post("/v1/notifications/test", {}, NOTIFY_TIMEOUT_S)
 
     def clock(self) -> ClockDocument:
-        """Heads, frontier and digest."""
+        """Return the clock's heads, frontier and digest."""
         return self._call("GET", "/v1/clock")
 
     def runs(self, limit: int) -> RunsDocument:
-        """The newest runs first."""
+        """Return up to `limit` runs, newest first."""
         return self._call("GET", f"/v1/workflows?limit={limit}")
 
     def run(self, prefix: str) -> RunDocument:
-        """One run."""
+        """Return a run by its ID or a unique prefix."""
         return self._call("GET", f"/v1/workflows/{segment(prefix)}")
 
     def run_steps(self, prefix: str, summaries: bool = False) -> RunStepsDocument:
-        """The outcomes of a run's steps."""
+        """Return the outcomes of a run's steps."""
         return self._call("GET", f"/v1/workflows/{segment(prefix)}/steps?summaries={'true' if summaries else 'false'}")
 
     def artifacts(self, prefix: str) -> ArtifactsDocument:
-        """The artifacts of a run's jobs."""
+        """Return the artifacts of a run's jobs."""
         return self._call("GET", f"/v1/workflows/{segment(prefix)}/artifacts")
 
     def artifact(self, prefix: str, name: str) -> Generator[bytes]:
-        """An artifact's zip file in chunks; it may first come from another peer."""
+        """Stream an artifact's zip file. The daemon may first fetch it from another peer."""
         return self._stream(f"/v1/workflows/{segment(prefix)}/artifacts/{segment(name)}", ARTIFACT_TIMEOUT_S)
 
     def upload(self, tar: Path) -> str:
-        """Hands a source tree to the daemon and returns the name by which `submit` can refer to it, once."""
+        """Upload a source tree and return a single-use name to pass to `submit`."""
         with tar.open("rb") as body:
             headers = {"Content-Type": "application/x-tar", "Content-Length": str(tar.stat().st_size)}
-            answer = self._call("POST", "/v1/sources", body, headers, UPLOAD_TIMEOUT_S)
-        return str(answer["source"])
+            response = self._call("POST", "/v1/sources", body, headers, UPLOAD_TIMEOUT_S)
+        return str(response["source"])
 
     def submit(self, request: Mapping[str, object]) -> RunDocument:
-        """Submits a run; the keys are those of `SubmitRequest` in coterie.cluster.requests."""
+        """Submit a run. `request` has the fields of `SubmitRequest` in coterie.cluster.requests."""
         return self._post("/v1/workflows", request)
 
     def rerun(self, prefix: str, request: Mapping[str, object]) -> RunDocument:
-        """Runs an ended run again, as a new one; the keys are those of `RepeatBody`."""
+        """Rerun a finished run as a new run. `request` is the body of the rerun route."""
         return self._post(f"/v1/workflows/{segment(prefix)}/rerun", request, RERUN_TIMEOUT_S)
 
     def cancel(self, prefix: str, reason: str) -> RunDocument:
-        """Asks for the end of a run."""
+        """Request cancellation of a run."""
         return self._post(f"/v1/workflows/{segment(prefix)}/cancel", {"reason": reason})
 
     def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunDocument:
-        """Lets jobs go on that wait for an approval by this peer, or fails them."""
+        """Approve or reject jobs that are waiting for this peer's approval."""
         request = {"job": job, "reject": reject, "comment": comment}
         return self._post(f"/v1/workflows/{segment(prefix)}/approval", request)
 
     def environments(self) -> EnvironmentsDocument:
-        """The environments that have rules here."""
+        """Return the environments that have protection rules on this machine."""
         return self._call("GET", "/v1/environments")
 
     def set_environment(self, name: str, rules: Mapping[str, object]) -> EnvironmentDocument:
-        """Replaces the rules of one; the keys are those of `EnvironmentBody`."""
+        """Replace an environment's rules. `rules` has the fields of `EnvironmentBody`."""
         headers = {"Content-Type": "application/json"}
         return self._call("PUT", f"/v1/environments/{segment(name)}", json.dumps(rules).encode(), headers)
 
     def remove_environment(self, name: str, repository: str) -> EnvironmentsDocument:
-        """Forgets the rules of one; answers with what is left."""
+        """Remove an environment's rules and return the remaining environments."""
         query = urlencode({"repository": repository})
         return self._call("DELETE", f"/v1/environments/{segment(name)}?{query}")
 
     def invite(self, request: Mapping[str, object]) -> InviteDocument:
-        """A token for newcomers; the keys are those of `InviteBody` in coterie.api.bodies."""
+        """Create an invitation. `request` has the fields of `InviteBody` in coterie.api.bodies."""
         return self._post("/v1/invites", request)
 
     def remove_member(self, member: str, since: str, reason: str) -> RemovalDocument:
-        """Removes a member; from the event or run `since` on nothing that it did counts."""
+        """Remove a member, and invalidate its actions from the event or run `since` onward."""
         request = {"member": member, "since": since, "reason": reason}
         return self._post("/v1/members/remove", request, REMOVAL_TIMEOUT_S)
 
     def set_roles(self, member: str, roles: Sequence[str]) -> RolesDocument:
-        """Gives a member these roles and no others."""
+        """Replace a member's roles."""
         return self._post("/v1/members/roles", {"member": member, "roles": list(roles)})
 
     def replace_member(self, member: str, since: str = "", reason: str = "") -> ReplacementDocument:
-        """Removes a member, and invites another machine to its place."""
+        """Remove a member and create an invitation for its replacement."""
         return self._post("/v1/members/replace", {"member": member, "since": since, "reason": reason})
 
     def drain(self, member: str = "", *, on: bool = True, keep: bool = False) -> DrainDocument:
-        """Has a machine take nothing new, or work again."""
+        """Start or stop draining a member. A draining member accepts no new work."""
         return self._post("/v1/members/drain", {"member": member, "on": on, "keep": keep})
 
     def held_by(self, member: str = "") -> DrainDocument:
-        """Lists what a machine still runs."""
+        """Return the work that a member is still running."""
         return self._get("/v1/members/drain", member=member)
 
     def make_recovery_key(self) -> RecoveryDocument:
-        """Makes an invitation for the day when all admins are lost."""
+        """Create a recovery key, an invitation for regaining admin access."""
         return self._post("/v1/members/recovery", {})
 
     def name_heir(self, member: str) -> HeirDocument:
-        """Names the admin that comes right behind this machine."""
+        """Make `member` the next-ranking admin after this machine."""
         return self._post("/v1/members/heir", {"member": member})
 
     def leave(self, reason: str) -> Document:
-        """Ends this machine's own membership (coterie.leaving/1)."""
+        """Leave the coterie (coterie.leaving/1)."""
         return self._post("/v1/members/leave", {"reason": reason})
 
     def kept_values(self, kind: ValueKind) -> ValuesDocument:
-        """The secrets or variables that are kept here."""
+        """Return the secrets or variables stored on this machine."""
         return self._call("GET", f"/v1/{kind}s")
 
     def keep_value(
         self, kind: ValueKind, name: str, environment: str, value: str, repository: str = ""
     ) -> ValueDocument:
-        """Sets one, for the jobs of an environment and the runs of a repository, or with "" for all."""
-        bound = {"repository": repository} if repository else {}
-        body = json.dumps({"environment": environment, "value": value, **bound}).encode()
+        """Set a secret or variable. An empty `environment` or `repository` matches all."""
+        scope = {"repository": repository} if repository else {}
+        body = json.dumps({"environment": environment, "value": value, **scope}).encode()
         return self._call("PUT", f"/v1/{kind}s/{segment(name)}", body, {"Content-Type": "application/json"})
 
     def forget_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValuesDocument:
-        """Removes one; answers with what is left."""
+        """Remove a secret or variable and return the remaining ones."""
         query = urlencode({"environment": environment, "repository": repository})
         return self._call("DELETE", f"/v1/{kind}s/{segment(name)}?{query}")
 
     def verify(self) -> VerifyDocument:
-        """Rebuilds derived state from the stored events and compares."""
+        """Rebuild the derived state from the stored events and compare it with the current state."""
         return self._post("/v1/store/verify", {}, VERIFY_TIMEOUT_S)
 
     def open_dashboard(self) -> DashboardDocument:
-        """Has the daemon serve its page, and returns an address that opens it once."""
+        """Start the dashboard and return a single-use login URL."""
         return self._post("/v1/dashboard", {})
 
     def page_entered(self, url: str) -> bool:
-        """Waits some seconds for the browser that opens the page by that address; tells whether one did."""
+        """Wait a few seconds for a browser to open the login URL, and return whether one did."""
         return bool(self._post("/v1/dashboard/entered", {"url": url})["entered"])
 
     def stop(self) -> Document:
-        """Asks the daemon to exit cleanly (coterie.stopping/1)."""
+        """Ask the daemon to shut down gracefully (coterie.stopping/1)."""
         return self._post("/v1/stop", {})
 
     def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Any]]:
-        """Changes, as (event, document), without end; with `run` its present state comes first.
+        """Yield (event, document) for each change, indefinitely. With `run`, its current state comes first.
 
-        Raises StreamEnded when the daemon goes away, TimeoutError after `within_s`.
+        Raise StreamEnded if the daemon stops, and TimeoutError after `within_s` seconds.
         """
         query = "" if run is None else f"?{urlencode({'run': run})}"
         yield from self._events(f"/v1/events{query}", within_s)
         raise self._stopped()
 
     def log(self, run: str, job: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
-        """A job's output in chunks, with `follow` until it ends; a silent stretch reconnects where it was."""
+        """Stream a job's log. With `follow`, continue until the job ends, reconnecting after idle timeouts."""
         return self._log(f"/v1/workflows/{segment(run)}/logs/{segment(job)}", attempt, follow, offset)
 
     def registrations(self) -> RegistrationsDocument:
-        """The registered workflows."""
+        """Return the registered workflows."""
         return self._get("/v1/registrations")
 
     def register(self, request: Mapping[str, object]) -> RegistrationDocument:
-        """Registers a workflow."""
+        """Register a workflow."""
         return self._post("/v1/registrations", request)
 
     def unregister(self, name: str) -> RegistrationsDocument:
-        """Takes a registered workflow off; gives those that are left."""
+        """Unregister a workflow and return the remaining registrations."""
         return self._post("/v1/registrations/remove", {"name": name})
 
     def trigger(self, request: Mapping[str, object]) -> OutcomesDocument:
-        """Lets an event happen to all registered workflows."""
+        """Dispatch an event to all registered workflows."""
         return self._post("/v1/triggers", request)
 
     def repositories(self) -> RepositoriesDocument:
-        """The git directories that the daemon watches."""
+        """Return the Git repositories that the daemon watches."""
         return self._get("/v1/repositories")
 
     def watch_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
-        """Watches a git directory."""
+        """Start watching a Git repository."""
         return self._post("/v1/repositories", request, GIT_TIMEOUT_S)
 
     def unwatch_repository(self, directory: str) -> RepositoriesDocument:
-        """Watches a git directory no longer; gives those that are left."""
+        """Stop watching a Git repository and return the remaining ones."""
         return self._post("/v1/repositories/remove", {"directory": directory})
 
     def bootstrap_history(self) -> TriesDocument:
-        """The latest attempts to find peers, oldest first."""
+        """Return the recent peer discovery attempts, oldest first."""
         return self._get("/v1/bootstrap")
 
     def bootstrap(self) -> TriesDocument:
-        """Looks for peers now, and tells what was tried."""
+        """Run a peer discovery round now and return its attempts."""
         return self._post("/v1/bootstrap", {}, ROUND_TIMEOUT_S)
 
     def put_blob(self, file: Path) -> BlobDocument:
-        """Hands a file to the daemon, which names it."""
+        """Store a file as a blob and return its description, including the CID."""
         with file.open("rb") as body:
             headers = {"Content-Type": "application/octet-stream", "Content-Length": str(file.stat().st_size)}
             return self._call("POST", "/v1/blobs", body, headers, BLOB_TIMEOUT_S)
 
     def remove_blob(self, cid: str) -> BlobDocument:
-        """Removes a file that was handed over."""
+        """Remove a blob that was added with `put_blob`."""
         return self._post("/v1/blobs/remove", {"cid": cid})
 
     def disk(self) -> DiskDocument:
-        """Tells who takes how much of the machine's disk."""
+        """Return a breakdown of disk usage on this machine."""
         return self._call("GET", "/v1/disk", timeout_s=DISK_TIMEOUT_S)
 
-    def free_disk(self, bytes_wanted: int, try_only: bool) -> FreedDocument:
-        """Makes room now, or tells what would go."""
-        return self._post("/v1/disk/free", {"bytes": bytes_wanted, "try_only": try_only}, DISK_TIMEOUT_S)
+    def free_disk(self, bytes_to_free: int, dry_run: bool) -> FreedDocument:
+        """Free disk space now or, with `dry_run`, report what would be deleted."""
+        return self._post("/v1/disk/free", {"bytes": bytes_to_free, "try_only": dry_run}, DISK_TIMEOUT_S)
 
     def keep_run(self, prefix: str, keep: bool) -> KeptRunDocument:
-        """Has all members keep what they have of a run, or no longer."""
+        """Pin or unpin a run's data on all members."""
         return self._post(f"/v1/workflows/{segment(prefix)}/keep", {"keep": keep})
 
     @contextmanager
     def blob(self, cid: str, source: str | None) -> Generator[tuple[int, Iterator[bytes]]]:
-        """The size of a file, or 0, and its bytes in chunks; a stream that breaks off raises StreamEnded."""
+        """Yield a blob's size (0 if unknown) and its chunks. Raise StreamEnded if the stream is interrupted."""
         target = with_query(f"/v1/blobs/{segment(cid)}", {"source": source})
         with self._answered("GET", target, timeout_s=BLOB_TIMEOUT_S) as response:
             yield int(response.getheader(SIZE_HEADER, "0")), chunks_of(response)
 
 
 def find_client(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> Client:
-    """The client of the daemon at `explicit`, else COTERIE_SOCKET, else the user's or the system's service."""
+    """Return a client for the socket `explicit`, else COTERIE_SOCKET, else the user or system service."""
     tried = client_sockets(explicit, environ)
     path = next((path for path in tried if may_be_there(path)), tried[0])
     return Client(path, tried)

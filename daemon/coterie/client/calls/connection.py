@@ -1,4 +1,4 @@
-"""One daemon's control socket as a client speaks to it: standard library only, so that a command answers at once."""
+"""The HTTP connection to a daemon's control socket. It uses only the standard library, for fast startup."""
 
 import http.client
 import json
@@ -22,35 +22,35 @@ Document = dict[str, Any]
 REQUEST_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10
 STREAM_TIMEOUT_S = 45.0  # three heartbeats of /v1/events
-TIMEOUT_S_MIN = 0.001  # 0 would mean not to wait at all
+TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
-_AS_OWNER = "run the command as the user of the daemon, or as root"
+_AS_OWNER = "run the command as the daemon's user or as root"
 
 
 class DaemonNotRunning(UserError):
-    """Nobody answers on the control socket."""
+    """The control socket is not reachable."""
 
     code = "no-daemon"
     exit_code = 69
 
 
 class Refused(UserError):
-    """The daemon answered with a problem document (RFC 9457), kept whole in `problem`."""
+    """The daemon rejected a request. `problem` is the complete RFC 9457 problem document."""
 
     def __init__(self, problem: Document) -> None:
-        super().__init__(str(problem.get("detail", "the daemon refused")), str(problem.get("hint", "")))
+        super().__init__(str(problem.get("detail", "the daemon rejected the request")), str(problem.get("hint", "")))
         self.problem = problem
         self.code = str(problem.get("code", "internal"))
         self.exit_code = int(problem.get("exit_code", 70))
 
 
 class StreamEnded(TryLater):
-    """A stream broke off before its end: the daemon has stopped or is too busy."""
+    """A stream was interrupted because the daemon stopped or is overloaded."""
 
 
 class _Response(http.client.HTTPResponse):
-    channel: socket.socket | None = None  # whose timeout can be set while the answer is read
+    channel: socket.socket | None = None  # for changing the timeout while reading
 
     def __init__(self, sock: socket.socket, *args: Any, **kwargs: Any) -> None:
         super().__init__(sock, *args, **kwargs)
@@ -66,7 +66,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        # Where many connect at once, only a socket that blocks waits for its turn: unix(7), connect(2), EAGAIN.
+        # Only a blocking socket waits when the listen backlog is full. See EAGAIN in connect(2) and unix(7).
         self.sock.setblocking(True)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, pack("ll", CONNECT_TIMEOUT_S, 0))
         try:
@@ -78,12 +78,12 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 class Connection:
-    """Requests to one daemon. Every call raises `DaemonNotRunning`, `Refused` or another UserError."""
+    """A connection to one daemon. Any call may raise `DaemonNotRunning`, `RequestRejected` or another UserError."""
 
     def __init__(self, path: Path, tried: tuple[Path, ...] = ()) -> None:
         self.path = path
         self.on_warning: Callable[[str], None] = lambda _: None
-        """Gets what the daemon warns its user of, with each answer."""
+        """Called with the warning that the daemon attaches to a response, if any."""
         self._tried = tried or (path,)
 
     def _get(self, target: str, **query: object) -> Any:
@@ -94,27 +94,27 @@ class Connection:
         return self._call("POST", target, body, {"Content-Type": "application/json"}, timeout_s)
 
     def _text(self, target: str, **query: object) -> str:
-        """An answer that is no JSON."""
+        """Return a response body as text."""
         with self._answered("GET", with_query(target, query)) as response:
             return _whole(response).decode()
 
     def _events(self, target: str, within_s: float | None = None) -> Generator[tuple[str, Document]]:
-        """Server-sent events as (event, document), until the daemon ends the stream. Raises TimeoutError.
+        """Yield server-sent events as (event, document) until the daemon ends the stream.
 
-        That is after `within_s`, where it is given; a daemon without heartbeats is StreamEnded.
+        Raise TimeoutError after `within_s` seconds, and StreamEnded if the daemon's heartbeats stop.
         """
-        until = None if within_s is None else monotonic() + within_s
+        deadline = None if within_s is None else monotonic() + within_s
         timeout_s = STREAM_TIMEOUT_S if within_s is None else _bounded(within_s)
         with self._open("GET", target, timeout_s=timeout_s) as response:
             try:
-                yield from _server_sent_events(response, until)
+                yield from _server_sent_events(response, deadline)
             except TimeoutError:
-                if until is not None and monotonic() >= until:
+                if deadline is not None and monotonic() >= deadline:
                     raise
                 raise self._stopped() from None
 
     def _log(self, target: str, attempt: int | None, follow: bool, offset: int) -> Generator[bytes]:
-        """A log from byte `offset` on, in chunks; a silent stretch of one that is followed reconnects where it was."""
+        """Stream a log from byte `offset`. With `follow`, reconnect at the current offset after an idle timeout."""
         while True:
             query = {"offset": offset, "follow": follow, "attempt": attempt}
             try:
@@ -125,24 +125,24 @@ class Connection:
                     return
             except TimeoutError:
                 if not follow:
-                    raise StreamEnded("the daemon sent no more of the log", "try again in a moment") from None
+                    raise StreamEnded("the daemon stopped sending the log", "try again in a moment") from None
 
     def _stream(self, target: str, timeout_s: float) -> Generator[bytes]:
-        """An answer in chunks, each of which may take `timeout_s`."""
+        """Stream a response body. `timeout_s` applies to each chunk."""
         with self._answered("GET", target, timeout_s=timeout_s) as response:
             yield from chunks_of(response)
 
     def _unreachable(self, error: OSError) -> DaemonNotRunning:
         if isinstance(error, PermissionError):
-            return DaemonNotRunning(f"no permission to speak to the daemon on {self.path}", _way_in(self.path))
-        where = " and ".join(str(path) for path in self._tried)
+            return DaemonNotRunning(f"permission denied for the daemon's socket {self.path}", _way_in(self.path))
+        paths = " and ".join(str(path) for path in self._tried)
         is_service = SYSTEM_SOCKET in self._tried and (SYSTEM_UNITS / UNIT_NAME).exists()
-        start = "sudo coterie service install" if is_service else "coterie up"
-        hint = f"start it with `{start}`, or name its socket with --socket PATH"
-        return DaemonNotRunning(f"no daemon answers on {where}", hint)
+        start_command = "sudo coterie service install" if is_service else "coterie up"
+        hint = f"start it with `{start_command}`, or specify its socket with --socket PATH"
+        return DaemonNotRunning(f"no daemon is listening on {paths}", hint)
 
     def _stopped(self) -> StreamEnded:
-        hint = f"see whether it still runs: coterie --socket {self.path} status"
+        hint = f"check whether it is running: coterie --socket {self.path} status"
         return StreamEnded("the daemon has stopped", hint)
 
     def _call(
@@ -170,7 +170,7 @@ class Connection:
                 yield response
         except TimeoutError:
             raise TryLater(
-                f"the daemon on {self.path} did not answer within {timeout_s:g} s", "see its log, or try again"
+                f"the daemon on {self.path} did not respond within {timeout_s:g} s", "check its log, or try again"
             ) from None
 
     @contextmanager
@@ -197,8 +197,10 @@ class Connection:
             except TimeoutError:
                 raise
             except (http.client.HTTPException, ConnectionError) as error:
-                what = type(error).__name__
-                raise StreamEnded(f"the daemon on {self.path} broke the connection ({what})", "see its log") from None
+                error_name = type(error).__name__
+                raise StreamEnded(
+                    f"the daemon on {self.path} closed the connection ({error_name})", "check its log"
+                ) from None
 
 
 def _exchange(
@@ -207,25 +209,25 @@ def _exchange(
     try:
         connection.request(method, target, body, dict(headers))
     except (BrokenPipeError, ConnectionResetError):
-        # The daemon refuses a body that is too large before it has read it all: its answer says why.
+        # The daemon rejects an oversized body before reading all of it. Its response contains the reason.
         return cast("_Response", connection.getresponse())
     return cast("_Response", connection.getresponse())
 
 
 def _way_in(path: Path) -> str:
-    """Explains how this user gets access to the socket."""
-    import grp  # only on this path: every command starts faster without
+    """Return a hint on how this user can get access to the socket."""
+    import grp  # imported here to keep command startup fast
     import pwd
 
     try:
-        found = path.stat()
-        group, user = grp.getgrgid(found.st_gid), pwd.getpwuid(os.geteuid()).pw_name
+        socket_stat = path.stat()
+        group, user = grp.getgrgid(socket_stat.st_gid), pwd.getpwuid(os.geteuid()).pw_name
     except (OSError, KeyError):
         return _AS_OWNER
-    if not found.st_mode & stat.S_IWGRP:
+    if not socket_stat.st_mode & stat.S_IWGRP:
         return _AS_OWNER
     if user in group.gr_mem:
-        return f"log in again: this session began before you were in the group {group.gr_name}"
+        return f"log in again: this session started before you were added to the group {group.gr_name}"
     return f"join its group with `sudo usermod -aG {group.gr_name} {user}` and log in again, or run the command as root"
 
 
@@ -236,36 +238,36 @@ def _document(response: http.client.HTTPResponse) -> Document:
     except ValueError:
         value = None
     if not isinstance(value, dict):
-        return {"detail": f"what answers on the socket is no Coterie daemon (HTTP {response.status})", "exit_code": 69}
+        return {"detail": f"the socket does not belong to a Coterie daemon (HTTP {response.status})", "exit_code": 69}
     return value  # json.loads makes string keys
 
 
 def _whole(response: http.client.HTTPResponse) -> bytes:
     raw = response.read(ANSWER_BYTES_MAX)
-    if response.length:  # fewer bytes than announced, or more than is sane
+    if response.length:  # truncated, or larger than the limit
         raise http.client.IncompleteRead(raw, response.length)
     return raw
 
 
 def chunks_of(response: http.client.HTTPResponse) -> Iterator[bytes]:
-    """An answer piece by piece, as it comes."""
-    while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead where the stream breaks off
+    """Yield the response body in chunks as they arrive."""
+    while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead if the stream is interrupted
         yield chunk
 
 
 def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
-    """Each line as soon as it is whole; what is no UTF-8 is replaced."""
-    rest = b""
+    """Yield each line as soon as it is complete, replacing invalid UTF-8."""
+    partial_line = b""
     for chunk in chunks:
-        *lines, rest = (rest + chunk).split(b"\n")
+        *lines, partial_line = (partial_line + chunk).split(b"\n")
         yield from (line.decode(errors="replace") for line in lines)
-    if rest:
-        yield rest.decode(errors="replace")
+    if partial_line:
+        yield partial_line.decode(errors="replace")
 
 
-def _server_sent_events(response: _Response, until: float | None) -> Iterator[tuple[str, Document]]:
+def _server_sent_events(response: _Response, deadline: float | None) -> Iterator[tuple[str, Document]]:
     event, data = "message", ""
-    while raw := _line(response, until):
+    while raw := _line(response, deadline):
         line = raw.decode().rstrip("\r\n")
         if line.startswith("event: "):
             event = line.removeprefix("event: ")
@@ -276,12 +278,12 @@ def _server_sent_events(response: _Response, until: float | None) -> Iterator[tu
             event, data = "message", ""
 
 
-def _line(response: _Response, until: float | None) -> bytes:
-    if until is not None and response.channel is not None:
-        left_s = until - monotonic()
-        if left_s <= 0:
+def _line(response: _Response, deadline: float | None) -> bytes:
+    if deadline is not None and response.channel is not None:
+        remaining_s = deadline - monotonic()
+        if remaining_s <= 0:
             raise TimeoutError
-        response.channel.settimeout(_bounded(left_s))
+        response.channel.settimeout(_bounded(remaining_s))
     return response.readline()
 
 
@@ -290,14 +292,14 @@ def _bounded(seconds: float) -> float:
 
 
 def segment(text: str) -> str:
-    """One segment of a path, whatever is in it."""
+    """Percent-encode text as a single URL path segment."""
     return quote(text, safe="")
 
 
 def with_query(target: str, query: Mapping[str, object]) -> str:
-    """Adds what is not None; booleans as JSON has them."""
-    words = {True: "true", False: "false"}
-    given = {
-        key: words[value] if isinstance(value, bool) else value for key, value in query.items() if value is not None
+    """Append the parameters that are not None as a query string. Booleans become `true` and `false`."""
+    booleans = {True: "true", False: "false"}
+    parameters = {
+        key: booleans[value] if isinstance(value, bool) else value for key, value in query.items() if value is not None
     }
-    return f"{target}?{urlencode(given)}" if given else target
+    return f"{target}?{urlencode(parameters)}" if parameters else target

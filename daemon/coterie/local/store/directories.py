@@ -1,9 +1,9 @@
-"""The folders of `coterie workflow run`: one for each run, so that several can be under way.
+"""The directories of local runs. Each run has its own, so that several can run concurrently.
 
-<state directory>/local/<time>-<chance>/
-    execution                        three lines: its id, whether it ended, and what is told of it, as JSON
-    run.jsonl, logs/, shelf/         of a GitHub Actions file, see `run_file`
-    engine.db, logs/, work/          of a `coterie: 1` file
+<state directory>/local/<time>-<random>/
+    execution                        three lines: the run ID, whether it finished, and a JSON summary
+    run.jsonl, logs/, shelf/         for a GitHub Actions file, see `run_file`
+    engine.db, logs/, work/          for a `coterie: 1` file
 """
 
 import fcntl
@@ -27,10 +27,10 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
 
 ENDED_KEPT_MAX = 20
-"""The number of ended runs that are kept, to be looked at."""
+"""The number of finished runs that are retained for inspection."""
 
 UNENDED_KEPT_MAX = 200
-"""The number of kept runs that were killed, or can be resumed."""
+"""The number of killed or resumable runs that are retained."""
 
 RUN_FILE = "run.jsonl"
 JOURNAL_FILE = "engine.db"
@@ -43,12 +43,12 @@ _NAME = "execution"
 _ENDED = "ended"
 _LOCK = "lock"
 _LOCKS = (_LOCK, f"{JOURNAL_FILE}.lock")
-"""Whoever performs the run holds one of them."""
+"""The process that executes a run holds one of these locks."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocalRun:
-    """A run in its folder. `told` is what is known of it without a look at the rest."""
+    """A local run. `summary` is the metadata that is available without reading the run's other files."""
 
     folder: Path
     id: str
@@ -56,7 +56,7 @@ class LocalRun:
     told: Mapping[str, Any]
 
     def is_under_way(self) -> bool:
-        """Does a process perform it now?"""
+        """Return whether a process is executing this run."""
         return not self.ended and any(_is_held(self.folder / name) for name in _LOCKS)
 
     def is_actions_run(self) -> bool:
@@ -83,56 +83,56 @@ def lock_run(directory: Path, run_id: str) -> Generator[None]:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
     except BlockingIOError:
-        raise UserError(f"the run {run_id} is still running", "wait for it, or stop it with Ctrl-C there") from None
+        raise UserError(f"run {run_id} is still running", "wait for it, or press Ctrl-C in its terminal") from None
     finally:
         os.close(file)
 
 
 def runs_dir() -> Path:
-    """The folder of all of them: in the state directory or, where that cannot be written, in a temporary one."""
-    usual = user_data_dir()
-    chosen = os.environ.get("XDG_STATE_HOME") or (home_dir() != NO_HOME and can_be_written(usual))
-    return (usual if chosen else _temporary_dir()) / "local"
+    """Return the parent of all run directories: in the state directory or, if that is read-only, a temporary one."""
+    default_dir = user_data_dir()
+    use_default = os.environ.get("XDG_STATE_HOME") or (home_dir() != NO_HOME and can_be_written(default_dir))
+    return (default_dir if use_default else _temporary_dir()) / "local"
 
 
 def _temporary_dir() -> Path:
-    """A folder for all runs of this user, so that one can be resumed. Raises UserError where others could read it."""
+    """Return a stable per-user directory, so that runs can be resumed. Raise UserError if it is not private."""
     import tempfile
 
     try:
-        folder = Path(tempfile.gettempdir()) / f"coterie-{os.geteuid()}"
+        directory = Path(tempfile.gettempdir()) / f"coterie-{os.geteuid()}"
     except FileNotFoundError:
-        message = f"there is no place to keep the run: neither {user_data_dir()} nor a temporary folder can be written"
-        raise UserError(message, "set XDG_STATE_HOME to a folder that can") from None
-    folder.mkdir(mode=0o700, exist_ok=True)
-    found = folder.lstat()
-    if found.st_uid != os.geteuid() or found.st_mode != stat.S_IFDIR | 0o700:
-        raise UserError(f"{folder} is not this user's alone", "set XDG_STATE_HOME to a folder that can be written")
-    return folder
+        message = f"cannot save the run: neither {user_data_dir()} nor a temporary directory is writable"
+        raise UserError(message, "set XDG_STATE_HOME to a writable directory") from None
+    directory.mkdir(mode=0o700, exist_ok=True)
+    dir_stat = directory.lstat()
+    if dir_stat.st_uid != os.geteuid() or dir_stat.st_mode != stat.S_IFDIR | 0o700:
+        raise UserError(f"{directory} is not private to this user", "set XDG_STATE_HOME to a writable directory")
+    return directory
 
 
 def new_folder() -> Path:
-    """A folder for a new run. Raises DiskFailed."""
-    top = runs_dir()
-    import secrets  # this and tempfile take longer to load than it takes to look at all runs
+    """Create the directory for a new run. Raise DiskFailed on a disk error."""
+    runs_root = runs_dir()
+    import secrets  # imported lazily, like tempfile: loading it takes longer than listing all runs
 
-    with disk_errors(top):
+    with disk_errors(runs_root):
         for path in (
-            top.parent,
-            top,
-        ):  # the daemon's key may come to lie in the first: `mode` is for the last folder alone
+            runs_root.parent,
+            runs_root,
+        ):  # `mode` applies only to the last component, and the parent may later hold the daemon's key
             path.mkdir(parents=True, exist_ok=True, mode=0o700)
-        seconds, milliseconds = divmod(unix_ms(), 1000)  # `last` is the last also of two that began in one second
-        began = f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
-        folder = top / f"{began}-{secrets.token_hex(3)}"
-        folder.mkdir(mode=0o700)
-    return folder
+        seconds, milliseconds = divmod(unix_ms(), 1000)  # milliseconds order runs that start in the same second
+        timestamp = f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
+        directory = runs_root / f"{timestamp}-{secrets.token_hex(3)}"
+        directory.mkdir(mode=0o700)
+    return directory
 
 
 @contextmanager
 def making_room() -> Generator[None]:
-    """Removes the oldest runs while something else goes on."""
-    thread = Thread(target=make_room, name="make room")
+    """Prune old runs in a thread while the context is active."""
+    thread = Thread(target=make_room, name="prune runs")
     thread.start()
     try:
         yield
@@ -141,25 +141,25 @@ def making_room() -> Generator[None]:
 
 
 def make_room() -> None:
-    """Removes the oldest runs, those that have ended first."""
+    """Delete the oldest runs that exceed the retention limits."""
     runs = list(local_runs())
-    ended = [run.folder for run in runs if run.ended]
-    others = [run.folder for run in runs if not run.ended]
-    for folder in (*ended[ENDED_KEPT_MAX:], *others[UNENDED_KEPT_MAX:]):
-        shutil.rmtree(folder, ignore_errors=True)  # somebody else may be removing it too
+    finished = [run.folder for run in runs if run.ended]
+    unfinished = [run.folder for run in runs if not run.ended]
+    for directory in (*finished[ENDED_KEPT_MAX:], *unfinished[UNENDED_KEPT_MAX:]):
+        shutil.rmtree(directory, ignore_errors=True)  # another process may be deleting it too
 
 
-def mark(folder: Path, execution: str, ended: bool, told: Mapping[str, Any] | None = None) -> None:
-    """Notes which execution the folder holds, whether it has ended well, and what lists tell of it, if that is new."""
+def mark(directory: Path, execution: str, ended: bool, told: Mapping[str, Any] | None = None) -> None:
+    """Record the run's ID, whether it finished successfully, and its summary. None keeps the existing summary."""
     if told is None:
-        earlier = _marked(folder)
-        told = {} if earlier is None else earlier.told
-    with disk_errors(folder):
-        (folder / _NAME).write_text(f"{execution}\n{_ENDED if ended else ''}\n{json.dumps(told)}\n")
+        existing = _marked(directory)
+        told = {} if existing is None else existing.told
+    with disk_errors(directory):
+        (directory / _NAME).write_text(f"{execution}\n{_ENDED if ended else ''}\n{json.dumps(told)}\n")
 
 
 def next_number(workflow: str) -> int:
-    """The number of the next run of a workflow, by the path of its file: `github.run_number`."""
+    """Return the next `github.run_number` for the workflow file at this path."""
     try:
         return int(_number_file(workflow).read_text()) + 1
     except (OSError, ValueError):
@@ -167,7 +167,7 @@ def next_number(workflow: str) -> int:
 
 
 def keep_number(workflow: str, number: int) -> None:
-    """Notes that a run has that number; it outlives the run. Raises DiskFailed."""
+    """Save a workflow's latest run number, which survives pruning. Raise DiskFailed on a disk error."""
     path = _number_file(workflow)
     with disk_errors(path):
         path.parent.mkdir(exist_ok=True, mode=0o700)
@@ -179,46 +179,49 @@ def _number_file(workflow: str) -> Path:
 
 
 def local_runs() -> Iterator[LocalRun]:
-    """Lists the runs, the newest first."""
-    return (run for folder in _folders(runs_dir()) if (run := _marked(folder)) is not None)
+    """Yield the local runs, newest first."""
+    return (run for directory in _folders(runs_dir()) if (run := _marked(directory)) is not None)
 
 
 def find_local(name: str) -> LocalRun:
-    """A run: `last`, or an id or its unique beginning. Raises NotFound."""
-    found = matching(name)
-    if not found and name == "last":
-        raise NotFound(f"nothing has been run from {runs_dir()} yet", "run a file: coterie workflow run FILE")
-    if not found:
+    """Return a run by ID, unique ID prefix or `last`. Raise NotFound if there is no single match."""
+    matches = matching(name)
+    if not matches and name == "last":
+        raise NotFound(f"no local runs in {runs_dir()} yet", "run a file: coterie workflow run FILE")
+    if not matches:
         raise NotFound(
-            f"no run in {runs_dir()} begins with {name!r}", "the newest is `last`; runs of the daemon are not here"
+            f"no run ID in {runs_dir()} starts with {name!r}",
+            "use `last` for the latest local run; the daemon's runs are not stored here",
         )
-    if len(found) > 1 and found[0].id != name:
-        raise NotFound(f"{name!r} may be any of {', '.join(run.id for run in found)}", "give more of the id")
-    return found[0]
+    if len(matches) > 1 and matches[0].id != name:
+        raise NotFound(
+            f"{name!r} is ambiguous; it matches {', '.join(run.id for run in matches)}", "use a longer prefix"
+        )
+    return matches[0]
 
 
 def matching(name: str) -> list[LocalRun]:
-    """The newest run for `last`, else those whose ids begin so."""
+    """Return the latest run for `last`, otherwise the runs whose IDs start with `name`."""
     if name == "last":
         return list(islice(local_runs(), 1))
     return [run for run in local_runs() if run.id.startswith(name)] if len(name) >= PREFIX_CHARS_MIN else []
 
 
-def _folders(top: Path) -> Iterator[Path]:
-    """The newest first."""
-    return iter(sorted(top.iterdir(), reverse=True)) if top.is_dir() else iter(())
+def _folders(runs_root: Path) -> Iterator[Path]:
+    """Return the run directories, newest first."""
+    return iter(sorted(runs_root.iterdir(), reverse=True)) if runs_root.is_dir() else iter(())
 
 
-def _marked(folder: Path) -> LocalRun | None:
-    """None for a run that has not begun."""
+def _marked(directory: Path) -> LocalRun | None:
+    """Read a run's metadata, or return None if the run has not started."""
     try:
-        execution, ended, *rest = (folder / _NAME).read_text().split("\n")
+        execution, ended, *rest = (directory / _NAME).read_text().split("\n")
     except (OSError, ValueError):
         return None
-    told: Mapping[str, Any] = {}
-    with suppress(ValueError):  # earlier versions told nothing
-        told = json.loads(rest[0])
-    return LocalRun(folder, execution, ended == _ENDED, told) if execution else None
+    summary: Mapping[str, Any] = {}
+    with suppress(ValueError):  # earlier versions wrote no summary
+        summary = json.loads(rest[0])
+    return LocalRun(directory, execution, ended == _ENDED, summary) if execution else None
 
 
 def _is_held(lock: Path) -> bool:

@@ -1,7 +1,7 @@
-"""Keeps a run on disk, so that it can be looked at, and resumed where it failed.
+"""Saves a run to disk, so that it can be inspected and resumed after a failure.
 
-<folder>/run.jsonl     a line for each attempt with its request, for each job that began or ended, and for the end
-<folder>/logs/N.log    the output of the N-th job that began, each line with its time
+<directory>/run.jsonl     one line per attempt (with its request), job start, job result and final status
+<directory>/logs/A-N.log  the timestamped output of the Nth job started in attempt A
 """
 
 import json
@@ -23,7 +23,7 @@ SCHEMA: Final = "coterie.local-run/1"
 
 @dataclass(frozen=True, slots=True)
 class StartedJob:
-    """The record of a job that has started. `log` names a file below `logs`."""
+    """The record of a job that has started. `log` is a file name in `logs`."""
 
     id: str
     log: str
@@ -32,7 +32,7 @@ class StartedJob:
 
 @dataclass(slots=True)
 class KeptJob:
-    """The record of a job that ended. `log` names a file below `logs`; `attempt` is the one in which it ran."""
+    """The record of a finished job. `log` is a file name in `logs`, and `attempt` is the attempt in which it ran."""
 
     id: str
     name: str
@@ -48,10 +48,10 @@ class KeptJob:
 
 @dataclass(slots=True)
 class KeptRun:
-    """A run in its folder. `status` None: it has not ended, or was killed.
+    """A run saved in its directory. `status` is None if the run is in progress or was killed.
 
-    `jobs` has the latest result of each job, `results` all of them by job and attempt, and `running` the jobs of the
-    current attempt that have started but not finished.
+    `jobs` has the latest result of each job, `results` all results by job and attempt, and `running` the jobs of the
+    current attempt that have started but not finished. The `record_` methods raise DiskFailed on a disk error.
     """
 
     folder: Path
@@ -64,16 +64,16 @@ class KeptRun:
     running: dict[str, StartedJob] = field(default_factory=dict[str, StartedJob])
 
     def begin(self) -> None:
-        """Notes a new attempt. Raises DiskFailed, as all that follow."""
+        """Record the start of an attempt."""
         self._add({"schema": SCHEMA, "run": self.id, "attempt": self.attempt, "request": request_to_json(self.request)})
 
     def job_began(self, job: str, log: str) -> None:
-        """Notes where its output goes, for those who look while the run goes on."""
+        """Record a job's start and its log file, so that other processes can read the log while it runs."""
         self.running[job] = StartedJob(job, log, self.attempt)
         self._add({"began": asdict(self.running[job])})
 
     def job_ended(self, job: KeptJob) -> None:
-        """Notes how a job ended."""
+        """Record a job's result."""
         self.add_result(job)
         self._add({"job": asdict(job)})
 
@@ -83,7 +83,7 @@ class KeptRun:
         self.running.pop(job.id, None)
 
     def end(self, status: Status) -> None:
-        """Notes what the run has come to."""
+        """Record the run's final status."""
         self.status = status
         self._add({"status": status})
 
@@ -93,12 +93,12 @@ class KeptRun:
         if record is None or attempt not in (None, record.attempt):
             record = self.jobs.get(job) if attempt is None else self.results.get((job, attempt))
         if record is None or not record.log:
-            which = "" if attempt is None else f" in try {attempt}"
-            raise NotFound(f"{job} printed nothing{which}: it did not run", f"see: coterie status {self.id}")
+            attempt_text = "" if attempt is None else f" in attempt {attempt}"
+            raise NotFound(f"{job} has no log{attempt_text}: it did not run", f"see: coterie status {self.id}")
         return self.folder / LOGS / record.log
 
     def document(self) -> dict[str, Any]:
-        """The run as a JSON document with stable keys."""
+        """Return the run as a JSON document with stable keys."""
         return {
             "schema": SCHEMA,
             "run": self.id,
@@ -115,16 +115,17 @@ class KeptRun:
             file.write(json.dumps(line, ensure_ascii=False) + "\n")
 
 
-def load_run(folder: Path) -> KeptRun:
-    """The run that the folder holds. Raises UserError."""
+def load_run(directory: Path) -> KeptRun:
+    """Load the run in `directory`. Raise UserError if it is unreadable or never started."""
     run: KeptRun | None = None
     try:
-        for line in (folder / RUN_FILE).read_text(encoding="utf-8").split("\n")[:-1]:  # a killed run may end inside one
+        # A killed run may leave a partial line.
+        for line in (directory / RUN_FILE).read_text(encoding="utf-8").split("\n")[:-1]:
             entry: dict[str, Any] = json.loads(line)
             if "request" in entry:
-                require_known_format(folder / RUN_FILE, entry.get("schema"), SCHEMA)
+                require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])
-                run = run or KeptRun(folder, entry["run"], request)
+                run = run or KeptRun(directory, entry["run"], request)
                 run = replace(run, request=request, attempt=entry["attempt"], status=None, running={})
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
@@ -133,9 +134,9 @@ def load_run(folder: Path) -> KeptRun:
             elif run is not None and "status" in entry:
                 run.status = entry["status"]
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise UserError(f"{folder}: the run cannot be read: {error}", "start it anew") from None
+        raise UserError(f"cannot read the run in {directory}: {error}", "start a new run") from None
     if run is None:
-        raise UserError(f"{folder}: the run was stopped before its first job", "start it anew")
+        raise UserError(f"{directory}: the run was stopped before its first job", "start a new run")
     return run
 
 
@@ -144,5 +145,5 @@ def _parse_job(values: Mapping[str, Any]) -> KeptJob:
 
 
 def _parse_step(values: Mapping[str, Any]) -> StepEnd:
-    annotations = tuple(Annotation(**each) for each in values.get("annotations", ()))
+    annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
     return replace(StepEnd(**values), path=tuple(values["path"]), annotations=annotations)

@@ -49,7 +49,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
 
 
 def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
-    """Describe a run from its directory's metadata alone."""
+    """Describe a run using only its directory's metadata."""
     path = run.folder / RUN_FILE
     modified_at = rfc3339((path if path.exists() else run.folder).stat().st_mtime_ns // 1_000_000)
     return {
